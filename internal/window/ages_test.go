@@ -9,7 +9,7 @@ import (
 
 const second = time.Second
 
-func TestAgeIsThatOfTheOldestUnfinishedOffset(t *testing.T) {
+func TestInFlightAgeIsThatOfTheOldestUnfinishedOffset(t *testing.T) {
 	var a Ages
 	_, ok := a.Since(0)
 	assert.False(t, ok, "nothing was delivered")
@@ -31,7 +31,7 @@ func TestAgeIsThatOfTheOldestUnfinishedOffset(t *testing.T) {
 	assert.Equal(t, 4*second, at)
 }
 
-func TestAgeRestartsWhenAnOffsetIsRedelivered(t *testing.T) {
+func TestInFlightAgeRestartsWhenAnOffsetIsRedelivered(t *testing.T) {
 	var a Ages
 	a.Note(0, 9, 1*second)
 	a.Note(10, 19, 2*second)
@@ -50,7 +50,7 @@ func TestAgeRestartsWhenAnOffsetIsRedelivered(t *testing.T) {
 	assert.Equal(t, 11*second, at)
 }
 
-func TestAgeIsSharedByOffsetsDeliveredWithin10ms(t *testing.T) {
+func TestOffsetsDeliveredWithin10msShareOneDeliveryTime(t *testing.T) {
 	var a Ages
 	a.Note(0, 4, second)
 	a.Note(5, 9, second+sameAge-1)
@@ -68,9 +68,9 @@ func TestAgeIsSharedByOffsetsDeliveredWithin10ms(t *testing.T) {
 	assert.Equal(t, 2*second, at)
 }
 
-func TestAgesMemoryGrowsWithTimeNotWithMessages(t *testing.T) {
+func TestDeliveryTimesUseMemoryByElapsedTimeNotByMessageCount(t *testing.T) {
 	var a Ages
-	for i := range int64(1_000_000) { // 1 µs each
+	for i := range int64(1_000_000) { // one message is delivered every microsecond
 		a.Note(i, i, time.Duration(i)*time.Microsecond)
 	}
 	assert.Len(t, a.marks, 100)

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestRangesNextAndEnd(t *testing.T) {
+func TestRangesReportTheNextUncoveredOffsetAndTheirEnd(t *testing.T) {
 	rs := Ranges{{2, 3}, {5, 6}}
 	for offset, want := range []int64{0, 1, 3, 3, 4, 6, 6, 7} {
 		assert.Equal(t, want, rs.Next(int64(offset)))
@@ -20,7 +20,7 @@ func TestRangesNextAndEnd(t *testing.T) {
 }
 
 // Each bit of a set stands for an offset. The test tries all sets of six offsets.
-func TestRangesBelowAndCoverAgreeWithSetsOfBits(t *testing.T) {
+func TestOffsetRangeOperationsMatchABitSetModel(t *testing.T) {
 	const offsets = 6
 	rangesOf := func(set int) (rs Ranges) {
 		for offset := range int64(offsets) {
@@ -44,7 +44,7 @@ func TestRangesBelowAndCoverAgreeWithSetsOfBits(t *testing.T) {
 	}
 }
 
-func TestFinishedIsEverythingButThePendingOffsets(t *testing.T) {
+func TestFinishedRangesCoverEverythingButTheOffsetsInFlight(t *testing.T) {
 	const limit = 20
 	rng := rand.New(rand.NewPCG(1, 2))
 	w := New(0, limit)
@@ -77,7 +77,7 @@ func TestFinishedIsEverythingButThePendingOffsets(t *testing.T) {
 	}
 }
 
-func TestMemoryDependsOnThePendingOffsetsOnly(t *testing.T) {
+func TestWindowMemoryDependsOnlyOnTheOffsetsInFlight(t *testing.T) {
 	for stuck, ring := range map[int64]int{1: minRingSize, 7: minRingSize, 8: 2 * minRingSize} {
 		w := New(0, 10)
 		w.LimitPending()
@@ -91,7 +91,7 @@ func TestMemoryDependsOnThePendingOffsetsOnly(t *testing.T) {
 	}
 }
 
-func TestInheritedRangesMergeButDoNotAdvancePosition(t *testing.T) {
+func TestEarlierOwnersFinishedRangesDoNotAdvanceTheCommitOffset(t *testing.T) {
 	w, inherited := New(2, 10), Ranges{{0, 3}, {5, 8}, {9, 10}}
 	w.Inherit(inherited)
 	assert.EqualValues(t, 2, w.Position())
@@ -107,7 +107,7 @@ func TestInheritedRangesMergeButDoNotAdvancePosition(t *testing.T) {
 	assert.Equal(t, Ranges{{4, 8}, {9, 10}}, w.Finished())
 }
 
-func TestAgesForgetFinishedOffsets(t *testing.T) {
+func TestDeliveryTimesOfFinishedOffsetsAreForgotten(t *testing.T) {
 	var a Ages
 	for i := range int64(8) {
 		a.Note(2*i, 2*i+1, time.Duration(i)*time.Second)

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestTimesUsesBoundedMemoryBehindAStuckMessage(t *testing.T) {
+func TestMessageTimestampsUseBoundedMemoryBehindAStuckMessage(t *testing.T) {
 	const day = 86_400
 	var times Times
 	for second := range int64(day) {
@@ -28,7 +28,7 @@ func TestTimesUsesBoundedMemoryBehindAStuckMessage(t *testing.T) {
 	assert.EqualValues(t, 6000, times.At(2*day+1), "timestamps should be exact again after catching up")
 }
 
-func TestTimesOfRefetchedMessagesAreReplaced(t *testing.T) {
+func TestMessageTimestampsAreReplacedWhenMessagesAreRefetched(t *testing.T) {
 	var times Times
 	assert.Zero(t, times.At(0))
 	for _, from := range []int64{10, 20, 30} {
@@ -38,7 +38,7 @@ func TestTimesOfRefetchedMessagesAreReplaced(t *testing.T) {
 	assert.Equal(t, []int64{10_000, 10_000, 7000}, []int64{times.At(5), times.At(19), times.At(35)})
 }
 
-func TestUnfinishedExcludesDoneAndInheritedOffsets(t *testing.T) {
+func TestUnfinishedCountOmitsOffsetsFinishedByThisOrAnEarlierOwner(t *testing.T) {
 	w := New(0, 100)
 	for _, offset := range []int64{0, 1, 5} {
 		w.Add(offset)

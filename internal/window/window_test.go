@@ -115,7 +115,7 @@ func run(t *testing.T, start int64, limit int, script []byte) {
 				o := m.delivered[arg*7%n]
 				require.Equal(t, m.finish(o), w.Done(o), "done %d", o)
 			}
-		case 5: // finish the lowest
+		case 5: // finish the lowest unfinished offset
 			o := w.Position()
 			require.Equal(t, m.finish(o), w.Done(o), "done %d", o)
 		case 6: // arbitrary offsets, most of them invalid
@@ -148,7 +148,7 @@ func run(t *testing.T, start int64, limit int, script []byte) {
 	}
 }
 
-func TestWindowEqualsTheModel(t *testing.T) {
+func TestWindowMatchesASimpleModel(t *testing.T) {
 	for seed := range uint64(100) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		script := make([]byte, 400)
@@ -168,7 +168,7 @@ func FuzzWindow(f *testing.F) {
 	})
 }
 
-func TestPositionAdvancesOnlyOverTheFinishedPrefix(t *testing.T) {
+func TestCommitOffsetAdvancesOnlyOverTheFinishedPrefix(t *testing.T) {
 	w := New(10, 100)
 	for o := int64(10); o < 15; o++ {
 		require.True(t, w.Add(o))
@@ -183,7 +183,7 @@ func TestPositionAdvancesOnlyOverTheFinishedPrefix(t *testing.T) {
 	assert.Equal(t, 2, w.Len())
 }
 
-func TestDoneIsIdempotent(t *testing.T) {
+func TestFinishingAnOffsetTwiceHasNoEffect(t *testing.T) {
 	w := New(0, 10)
 	require.True(t, w.Add(0))
 	require.True(t, w.Add(1))
@@ -195,7 +195,7 @@ func TestDoneIsIdempotent(t *testing.T) {
 	assert.Equal(t, int64(2), w.Position())
 }
 
-func TestSkipMovesThePositionWhenAllIsFinished(t *testing.T) {
+func TestSkipAdvancesTheCommitOffsetOnceNothingIsInFlight(t *testing.T) {
 	w := New(0, 10)
 	w.Skip(3)
 	assert.Equal(t, int64(3), w.Position(), "nothing was delivered")
@@ -209,7 +209,7 @@ func TestSkipMovesThePositionWhenAllIsFinished(t *testing.T) {
 	assert.True(t, w.Add(9))
 }
 
-func TestDoneBelowFinishesEverythingBefore(t *testing.T) {
+func TestDoneBelowFinishesAllLowerOffsets(t *testing.T) {
 	w := New(0, 10)
 	for o := range int64(5) {
 		require.True(t, w.Add(o))
@@ -243,7 +243,7 @@ func TestWindowHandlesOffsetsNearMaxInt64(t *testing.T) {
 	assert.Equal(t, int64(math.MaxInt64), w.Position())
 }
 
-func TestDoneFindsOffsetsThatAreFarApart(t *testing.T) {
+func TestWindowFinishesOffsetsThatAreFarApart(t *testing.T) {
 	w := New(0, 1000)
 	var offsets []int64
 	for o := int64(1); o > 0 && o < math.MaxInt64/2; o *= 2 {
@@ -264,7 +264,7 @@ func TestDoneFindsOffsetsThatAreFarApart(t *testing.T) {
 	assert.Zero(t, w.Len())
 }
 
-func TestRingGrowsAndShrinksWithUse(t *testing.T) {
+func TestWindowBufferGrowsAndShrinksWithUse(t *testing.T) {
 	w := New(0, 1<<20)
 	assert.Zero(t, cap(w.ring), "an unused window should allocate nothing")
 	next := int64(0)
@@ -297,7 +297,7 @@ func TestRingGrowsAndShrinksWithUse(t *testing.T) {
 	assert.Zero(t, w.Len())
 }
 
-func TestRingIsHalvedAfter64RoundsThatUseAtMostAQuarter(t *testing.T) {
+func TestWindowBufferIsHalvedAfter64RoundsAtMostAQuarterFull(t *testing.T) {
 	for name, finish := range map[string]func(w *Window, from, next int64){
 		"Done": func(w *Window, from, next int64) {
 			for o := from; o < next; o++ {
@@ -322,7 +322,7 @@ func TestRingIsHalvedAfter64RoundsThatUseAtMostAQuarter(t *testing.T) {
 			}
 			require.Len(t, w.ring, 64)
 			for range shrinkAfter {
-				w.DoneBelow(next) // it is empty already
+				w.DoneBelow(next) // the window is already empty
 			}
 			require.Len(t, w.ring, 64, "calls on an empty window must not count as rounds")
 			round(16)
@@ -335,7 +335,7 @@ func TestRingIsHalvedAfter64RoundsThatUseAtMostAQuarter(t *testing.T) {
 	}
 }
 
-func TestSteadyUseDoesNotAllocate(t *testing.T) {
+func TestWindowDoesNotAllocateInSteadyUse(t *testing.T) {
 	for name, batch := range map[string]int{"one": 1, "some": 10, "many": 5000} {
 		t.Run(name, func(t *testing.T) {
 			w, next := New(0, 10_000), int64(0)

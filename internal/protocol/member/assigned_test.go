@@ -7,13 +7,13 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestAssignedIsTrueOnceAllPartitionsHaveArrived(t *testing.T) {
+func TestAssignmentIsCompleteOnceTheMemberHoldsAllItsPartitions(t *testing.T) {
 	crash := func(p *proc) { p.crashed = true }
 	park := func(p *proc) { p.leave(true, time.Minute) }
 	other := partitionsOfT(4)
 	other.Topics[0].Topic = "u"
 	for name, tt := range map[string]struct {
-		client  string // of the earlier member
+		client  string // the client ID of the member that joined first
 		earlier Wanted
 		then    func(*proc)
 		keys    int
@@ -45,14 +45,14 @@ func TestAssignedIsTrueOnceAllPartitionsHaveArrived(t *testing.T) {
 	}
 }
 
-func TestAssignedIsTrueAfterJoinWithoutSubscriptions(t *testing.T) {
+func TestAssignmentIsCompleteAfterAJoinWithoutSubscriptions(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want())
 	s.until(time.Second, "joined", func() bool { return p.m.stage == joined })
 	assert.True(t, p.m.Assigned())
 }
 
-func TestAssignedWaitsForCrashedOrDrainingPeers(t *testing.T) {
+func TestAssignmentIsIncompleteWhileAPeerIsCrashedOrDraining(t *testing.T) {
 	s := newScript(t)
 	q := s.process("q", Config{}, want(partitionsOfT(1)))
 	s.pass(time.Second)

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestCadenceReportsOncePerCommitIntervalOrMissedHeartbeat(t *testing.T) {
+func TestOffsetsAreReportedEachCommitIntervalOrAfterAMissedHeartbeat(t *testing.T) {
 	const heartbeat = 6 * time.Second
 	for commit, want := range map[time.Duration]time.Duration{
 		50 * ms: 50 * ms, time.Second: time.Second, 2500 * ms: 2500 * ms, time.Hour: heartbeat + CheckInterval,

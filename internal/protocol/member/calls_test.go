@@ -64,7 +64,7 @@ func TestAbandonBeforeJoinIsReadBackEndsTheMember(t *testing.T) {
 	}
 }
 
-func TestEveryCallAdvancesTheMembersTime(t *testing.T) {
+func TestEveryMemberMethodAdvancesItsClockAndNeverRewindsIt(t *testing.T) {
 	for name, call := range calls {
 		t.Run(name, func(t *testing.T) {
 			s := newScript(t)
@@ -82,7 +82,7 @@ func TestEveryCallAdvancesTheMembersTime(t *testing.T) {
 	}
 }
 
-func TestWantCopiesItsArgument(t *testing.T) {
+func TestMemberCopiesTheSubscriptionsThatItIsGiven(t *testing.T) {
 	s := newScript(t)
 	w := Wanted{Interests: []lease.Interest{partitionsOfT(2)}, Pinned: []lease.Key{part(7)}, Kept: []lease.Key{part(8)}, KeptUntil: Never}
 	p := s.process("p", Config{}, w)
@@ -210,7 +210,7 @@ func TestSuccessorFollowsTheAssignmentUnlessExpiredOrUnfit(t *testing.T) {
 	assert.NotContains(t, []lease.InstanceID{first, other.id, p.id}, p.m.successor(k, false))
 }
 
-func TestReleaseStalledAndReleaseUnfitNeedTheClaimsEpoch(t *testing.T) {
+func TestStalledOrUnfitReleaseIsIgnoredIfItsEpochIsStale(t *testing.T) {
 	for name, give := range map[string]func(p *proc, k lease.Key, epoch int64){
 		"ReleaseStalled": func(p *proc, k lease.Key, epoch int64) { p.do(p.m.ReleaseStalled(k, epoch, p.clock(false))) },
 		"ReleaseUnfit":   func(p *proc, k lease.Key, epoch int64) { p.do(p.m.ReleaseUnfit(k, epoch, p.clock(false))) },

@@ -26,7 +26,7 @@ func TestNoClaimWhileReadBackIsOverdueOrMemberIsLeaving(t *testing.T) {
 	s.pass(5 * time.Second)
 	require.True(t, p.has(ReadBackOverdue))
 	p.want(manual)
-	s.append(lease.Record{Kind: lease.Foreign}) // it reads a record, but none of its own
+	s.append(lease.Record{Kind: lease.Foreign}) // the member reads a record, but none of its own
 	s.pass(time.Second)
 	assert.Empty(t, p.recordsOf(lease.KindClaim))
 

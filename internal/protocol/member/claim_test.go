@@ -84,7 +84,7 @@ func TestTheRoundTripIsSmoothed(t *testing.T) {
 
 func TestGreedyConsumerClaimsUpToItsMaximumAtOnce(t *testing.T) {
 	s := newScript(t)
-	dead := s.process("dead", Config{}, want(partitionsOfT(8))) // it is assigned partitions too
+	dead := s.process("dead", Config{}, want(partitionsOfT(8))) // this member is assigned partitions too
 	s.pass(writeDelay + readDelay)
 	s.flights = nil
 	dead.crashed = true
@@ -103,7 +103,7 @@ func TestMemberNeverClaimsMoreThanItsMaximum(t *testing.T) {
 	i.Max = 3
 	i.Weight = 1
 	other := partitionsOfT(8)
-	other.Weight = 3 // it is assigned 6 of the 8
+	other.Weight = 3 // the other member is assigned 6 of the 8 partitions
 	p := s.process("p", Config{}, want())
 	dead := s.process("dead", Config{}, want(other))
 	dead.lose = func(r *lease.Record) bool { return r.Kind == lease.KindClaim }

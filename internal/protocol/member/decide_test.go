@@ -12,7 +12,7 @@ import (
 )
 
 // The cases are in the order in which decide checks its conditions.
-func TestDecideChoosesWhatToDoWithAHeldPartition(t *testing.T) {
+func TestReconcileChoosesWhatToDoWithAHeldPartition(t *testing.T) {
 	k, other := part(0), instance("other")
 	moving := func(m *Member, forced bool) {
 		p := &peer{id: other, ttl: 10 * time.Second}
@@ -90,7 +90,7 @@ func reconcileFirstKey(t *testing.T, change func(m *Member, q *claim)) (m *Membe
 	return m, m.claims.byKey[k], kinds
 }
 
-func TestReconcileKeyCarriesOutEachDecision(t *testing.T) {
+func TestReconcileStartsResumesOrEndsAClaimAsDecided(t *testing.T) {
 	k := part(0)
 	kept := func(m *Member) { m.claims.kept[k] = true }
 	parking := func(m *Member) { m.leaving.active, m.leaving.keep = true, true }
@@ -144,7 +144,7 @@ func TestReconcileKeyCarriesOutEachDecision(t *testing.T) {
 	}
 }
 
-func TestDropRemovesAllStateOfAClaim(t *testing.T) {
+func TestDroppingAClaimRemovesAllItsState(t *testing.T) {
 	m, _, _ := settledMember(t, 2)
 	c, k := &m.claims, part(0)
 	q := c.byKey[k]
@@ -202,7 +202,7 @@ func TestLostClaimsAreStoppedOnceAndInOrder(t *testing.T) {
 	assert.Equal(t, kept, m.out.Actions[0].Key)
 }
 
-func TestRunningListsStartedClaimsInOrder(t *testing.T) {
+func TestRunningClaimsAreListedInOrder(t *testing.T) {
 	m, _, _ := settledMember(t, 12)
 	m.claims.byKey[part(2)].idle = true
 	m.claims.byKey[part(4)].lost = true
@@ -215,7 +215,7 @@ func TestRunningListsStartedClaimsInOrder(t *testing.T) {
 	assert.Equal(t, want, m.Running())
 }
 
-func TestKeptAndReclaimedPartitionsExpire(t *testing.T) {
+func TestReservationsOfUnsubscribedPartitionsExpireOnTime(t *testing.T) {
 	m, _, _ := settledMember(t, 2)
 	m.applyJoinSilently(instance("other"))
 	m.applySilently(lease.Record{Kind: lease.KindClaim, Instance: instance("other"), Seq: 2, Claim: lease.Claim{Keys: []lease.Key{part(5)}}})
@@ -247,7 +247,7 @@ func TestNewAssignmentReplacesThePreviousMoves(t *testing.T) {
 	assert.True(t, len(c.surplus) == 0 && len(c.moveSince) == 0 && len(c.moves) == 0)
 }
 
-func TestJoinIsCurrentOnceTheLatestJoinIsReadBack(t *testing.T) {
+func TestSubscriptionsAreUpToDateOnceTheLatestJoinIsReadBack(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		change func(j *joinState)
@@ -266,12 +266,12 @@ func TestJoinIsCurrentOnceTheLatestJoinIsReadBack(t *testing.T) {
 	}
 }
 
-func TestResolveJoinHandlesEachOutcome(t *testing.T) {
+func TestPendingJoinResolvesAsAcceptedLostOrRefused(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		r       resolution
 		joining bool
-		seq     uint64 // of the Join that is still in flight
+		seq     uint64 // the seq of the Join that is still in flight
 		lost    bool
 		refused bool
 		own     uint64

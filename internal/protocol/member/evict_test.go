@@ -70,9 +70,9 @@ func TestNoEvictWhileWritesAreSuspendedOrBackingOff(t *testing.T) {
 	assert.Len(t, m.out.Appends, 1)
 }
 
-// The time of the heartbeat that proves a peer's expiry is cached. It must be recomputed when any of
-// its inputs changes.
-func TestExpiryHeartbeatIsRecomputedWhenAnInputChanges(t *testing.T) {
+// A member schedules a heartbeat for the moment when a peer's TTL ends, and caches that time. The time
+// must be recomputed when any of its inputs changes.
+func TestHeartbeatAtAPeersExpiryIsRescheduledWhenAnInputChanges(t *testing.T) {
 	const sec = time.Second
 	for _, c := range []struct {
 		name   string
@@ -135,7 +135,7 @@ func TestPeerLivenessChangeTriggersAReconcile(t *testing.T) {
 	}
 }
 
-func TestUpdatePeerSkipsSelfAndEndedInstances(t *testing.T) {
+func TestFailureDetectorIgnoresItselfAndEndedInstances(t *testing.T) {
 	m := memberWithPeers()
 	m.updatePeer(&lease.Instance{ID: m.cfg.Instance, Status: lease.Alive}, Now{Mono: m.now})
 	m.updatePeer(&lease.Instance{ID: instance("ended"), Status: lease.Ended}, Now{Mono: m.now})

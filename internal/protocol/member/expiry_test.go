@@ -22,7 +22,7 @@ func TestPeerExpiresExactlyAtItsTTL(t *testing.T) {
 	assert.Equal(t, m.now, p.expiredAt, "the time of expiry must not change")
 }
 
-func TestBeforeIgnoresTheBootClockUnlessBothSidesReadIt(t *testing.T) {
+func TestTimeComparisonIgnoresTheBootClockUnlessBothTimesHaveIt(t *testing.T) {
 	earlier, later := Now{Mono: 1, Wall: 1}, Now{Mono: 2, Wall: 2}
 	for _, c := range []struct {
 		n, t   time.Duration
@@ -57,7 +57,7 @@ func TestLeaseIsNotExtendedWhileCoordinationTopicMayHaveChanged(t *testing.T) {
 	s.until(10*time.Second, "delivery to resume", func() bool { return p.delivers(part(0)) })
 }
 
-func TestRejectedAffectsOnlyRecordsThatAwaitReadBack(t *testing.T) {
+func TestBrokerRejectionAffectsOnlyRecordsThatAwaitReadBack(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
@@ -76,7 +76,7 @@ func TestRejectedAffectsOnlyRecordsThatAwaitReadBack(t *testing.T) {
 	assert.Equal(t, 256<<10, p.m.own.maxSize)
 }
 
-func TestProtocolTimingConstants(t *testing.T) {
+func TestProtocolTimingConstantsHaveTheirSpecifiedValues(t *testing.T) {
 	for what, c := range map[string]struct{ is, want time.Duration }{
 		"challengeSilence": {challengeSilence, time.Second}, "reclaimWait": {reclaimWait, 5 * time.Second}, "evictTurn": {evictTurn, 50 * ms},
 		"minTurn": {minTurn, 50 * ms}, "minClaimBackoff": {minClaimBackoff, time.Second}, "maxClaimBackoff": {maxClaimBackoff, time.Minute},

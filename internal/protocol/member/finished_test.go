@@ -20,7 +20,8 @@ func rangesOwner(t *testing.T, cfg Config, partitions int32) (*script, *proc) {
 	return s, p
 }
 
-// withRanges returns a position at offset 5 for each partition from 0 on.
+// withRanges returns one Position for each argument, for partitions 0, 1 and so on. Each has offset 5
+// and the given finished ranges.
 func (p *proc) withRanges(finished ...string) (ps []Position) {
 	for i, ranges := range finished {
 		k := part(int32(i))
@@ -37,7 +38,7 @@ func (p *proc) recordedRanges(n int32) string {
 	return p.log.Extension().Finished(part(n), rangesTopic)
 }
 
-func TestFinishedRangesAloneAreWrittenWithinTheCommitInterval(t *testing.T) {
+func TestChangedFinishedRangesAreWrittenWithinTheCommitInterval(t *testing.T) {
 	s, p := rangesOwner(t, Config{CommitInterval: 50 * ms}, 1)
 	for _, ranges := range []string{"a", "b", ""} {
 		p.reportRanges(ranges)
@@ -104,7 +105,7 @@ func TestReleaseCarriesTheLatestFinishedRangesOfItsTopicID(t *testing.T) {
 	}
 }
 
-func TestParkingCarriesFinishedRanges(t *testing.T) {
+func TestLeaveThatParksPartitionsKeepsTheirFinishedRanges(t *testing.T) {
 	s, p := rangesOwner(t, Config{}, 1)
 	p.manualDrain = true
 	p.reportRanges("a")

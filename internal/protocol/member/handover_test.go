@@ -122,7 +122,7 @@ func TestRebalanceWaitsForAnEligibleSuccessor(t *testing.T) {
 	p := s.process("p", Config{}, want(partitionsOfT(2)))
 	s.pass(5 * time.Second)
 	q := s.process("q", Config{}, want(partitionsOfT(2)))
-	s.pass(writeDelay + readDelay + writeDelay) // its Join and its first heartbeat
+	s.pass(writeDelay + readDelay + writeDelay) // long enough for the new member to write its Join and its first heartbeat
 	q.silent = true
 	s.pass(4 * time.Second)
 	require.EqualValues(t, 2, p.log.World().Instance(q.id).Seq)
@@ -329,7 +329,7 @@ func TestDeliveryResumesIfADrainIsNoLongerNeeded(t *testing.T) {
 	}
 }
 
-func TestHandoverToAMemberThatMissedItsTurnWaitsForItsRenewal(t *testing.T) {
+func TestHandoverToAMemberWhoseClaimWasLostWaitsForItsHeartbeat(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want())
 	q := s.process("q", Config{}, want())

@@ -53,14 +53,14 @@ type proc struct {
 	boot time.Duration // how far the boot clock is ahead of the monotonic clock
 
 	crashed      bool
-	readsBlocked bool                     // it reads nothing from the coordination topic
-	silent       bool                     // the records that it writes are held back until release
-	acks         bool                     // the broker acknowledges its records
-	lose         func(*lease.Record) bool // reports whether a record that it writes is lost
-	manualDrain  bool                     // it does not complete a Drain until the test calls drained
+	readsBlocked bool                     // the process reads nothing from the coordination topic
+	silent       bool                     // the process's records are held back until the test calls release
+	acks         bool                     // the broker acknowledges the process's records
+	lose         func(*lease.Record) bool // reports whether a record that the process writes is lost
+	manualDrain  bool                     // the process does not complete a Drain until the test calls drained
 	held         []lease.Record           // the records held back while silent is set
 
-	written []lease.Record // every record that it wrote
+	written []lease.Record // every record that the process wrote
 	at      []time.Duration
 	actions []Action
 	notices []Notice

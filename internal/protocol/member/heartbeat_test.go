@@ -243,7 +243,7 @@ func TestRejectedEmptyHeartbeatIsNotRetriedUntilTheNextIsDue(t *testing.T) {
 	assert.Equal(t, []time.Duration{rejected + p.m.interval}, p.at[first+4:])
 }
 
-func TestSplitHeartbeatSetsSupersedesAndContinues(t *testing.T) {
+func TestOnlyTheFirstPartOfASplitHeartbeatReplacesAQueuedOne(t *testing.T) {
 	for name, c := range map[string]struct {
 		config Config
 		change func(p *Position)

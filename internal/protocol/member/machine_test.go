@@ -93,14 +93,14 @@ func runRandomFaults(t *testing.T, seed uint64, each func(s *script)) *script {
 }
 
 // The harness also checks after every tick that the member does not ask for another one immediately.
-func TestExtraTickIsHarmlessAndWakeIsInTheFuture(t *testing.T) {
+func TestExtraTickDoesNothingAndSchedulesTheNextInTheFuture(t *testing.T) {
 	for seed := range seeds() {
 		runRandomFaults(t, seed, func(s *script) {
 			for _, p := range s.procs {
 				if p.crashed || p.ended || p.left {
 					continue
 				}
-				p.do(p.m.Tick(p.clock(true))) // a Positions call may have moved the wake
+				p.do(p.m.Tick(p.clock(true))) // reporting offsets may have made a tick due, so run that one first
 				n := len(p.written)
 				out := p.m.Tick(p.clock(true))
 				require.Empty(t, out.Appends, "an extra tick of %s wrote a record after its first %d", p.name, n)
@@ -156,7 +156,7 @@ func TestMemberIsDeterministic(t *testing.T) {
 	}
 }
 
-func TestACloneIsEqualAndIndependent(t *testing.T) {
+func TestClonedMemberIsEqualAndIndependent(t *testing.T) {
 	runRandomFaults(t, 7, func(s *script) {
 		for _, p := range s.procs {
 			if p.ended || p.left || p.crashed {

@@ -55,7 +55,7 @@ func TestDeferredReleaseRequestsAnImmediateTick(t *testing.T) {
 	assert.Greater(t, m.Tick(now).Wake, m.now)
 }
 
-func TestReadBackOfTheOverdueOrALaterRecordClearsOverdue(t *testing.T) {
+func TestOverdueReadBackEndsWhenThatRecordOrALaterOneIsRead(t *testing.T) {
 	for seq, overdue := range map[uint64]uint64{4: 5, 5: 0, 6: 0} {
 		m := memberWithPeers()
 		m.own.overdue, m.claims.stale = 5, false
@@ -65,7 +65,7 @@ func TestReadBackOfTheOverdueOrALaterRecordClearsOverdue(t *testing.T) {
 	}
 }
 
-func TestOverdueRecordIsTheFirstAcknowledgedHalfATTLAgo(t *testing.T) {
+func TestFirstRecordUnreadHalfATTLAfterItsAckIsReportedOverdue(t *testing.T) {
 	m := memberWithPeers()
 	m.own.sent = []sentRecord{{seq: 3, acked: -1}, {seq: 4, acked: m.now - 5*time.Second + 1}, {seq: 5, acked: m.now - 5*time.Second}, {seq: 6, acked: m.now - 6*time.Second}}
 	m.checkReadBack()
@@ -80,7 +80,7 @@ func TestOverdueRecordIsTheFirstAcknowledgedHalfATTLAgo(t *testing.T) {
 	assert.Equal(t, uint64(4), m.own.overdue, "an acknowledgement at time zero counts")
 }
 
-func TestTheFirstAcknowledgementOfARecordCounts(t *testing.T) {
+func TestRepeatedAcknowledgementKeepsTheTimeOfTheFirst(t *testing.T) {
 	m := memberWithPeers()
 	m.own.sent = []sentRecord{{seq: 3, acked: -1}, {seq: 4, acked: 0}, {seq: 5, acked: m.now - 1}, {seq: 6, acked: -1}}
 	for seq := range uint64(6) {
@@ -93,7 +93,7 @@ func TestTheFirstAcknowledgementOfARecordCounts(t *testing.T) {
 	assert.Equal(t, []time.Duration{m.now, 0, m.now - 1, -1}, acked)
 }
 
-func TestRoundTripTakesTheFirstSampleThenAnEighthOfEach(t *testing.T) {
+func TestRoundTripIsAMovingAverageThatStartsAtTheFirstSample(t *testing.T) {
 	m := memberWithPeers()
 	for _, c := range []struct{ sample, trip time.Duration }{{80 * ms, 80 * ms}, {160 * ms, 90 * ms}, {-time.Second, 90*ms - 90*ms/8}} {
 		m.measureRoundTrip(c.sample)
@@ -104,7 +104,7 @@ func TestRoundTripTakesTheFirstSampleThenAnEighthOfEach(t *testing.T) {
 	assert.Equal(t, m.interval, m.own.roundTrip, "at most an interval")
 }
 
-func TestSentRecordsAndRecordSizeAreBounded(t *testing.T) {
+func TestSentRecordListIsCappedAndRecordSizeLimitHasAFloor(t *testing.T) {
 	assert.Equal(t, 128, maxSent)
 	assert.Equal(t, 4<<10, minRecordSize)
 	m := memberWithPeers()
@@ -118,7 +118,7 @@ func TestSentRecordsAndRecordSizeAreBounded(t *testing.T) {
 	assert.Equal(t, 4096, m.own.maxSize)
 }
 
-func TestSplitStartsANewPartBeforeTheLimitIsExceeded(t *testing.T) {
+func TestRecordSplittingStartsANewPartBeforeTheSizeLimitIsExceeded(t *testing.T) {
 	self := func(n int) int { return n }
 	for _, c := range []struct {
 		list []int
@@ -158,7 +158,7 @@ func TestFirstHeartbeatIntervalHasJitter(t *testing.T) {
 	assert.Equal(t, m.now+m.interval/8, m.heartbeat.second)
 }
 
-func TestImmediateHeartbeatOnlyAfterASuspension(t *testing.T) {
+func TestMemberHeartbeatsAtOnceOnlyIfTheMachineWasSuspended(t *testing.T) {
 	sec := time.Second
 	for _, c := range []struct {
 		name             string
@@ -197,7 +197,7 @@ func TestOwnJoinTriggersAReconcileAndCountsAsAMembershipChange(t *testing.T) {
 	assert.Zero(t, m.detector.changedAt)
 }
 
-func TestOnlyOurOwnWhollyIgnoredRecordCountsAsRefused(t *testing.T) {
+func TestOwnRecordCountsAsRefusedOnlyIfAllOfItWasIgnored(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		author  lease.InstanceID
@@ -255,7 +255,7 @@ func TestJoiningMemberDoesNotRespondToAChallenge(t *testing.T) {
 	assert.Equal(t, []Notice{{Kind: ClientInUse, Other: instance("b")}}, m.out.Notices, "only b is known to be running; nothing is known about the earlier instance")
 }
 
-func TestParkedPartitionsAreClaimedOnlyOnceTheJoinIsCurrent(t *testing.T) {
+func TestParkedPartitionsAreClaimedOnlyOnceTheLatestJoinIsReadBack(t *testing.T) {
 	s := newScript(t)
 	old := s.process("old", Config{Client: "c"}, want(partitionsOfT(3)))
 	s.pass(3 * time.Second)
@@ -274,7 +274,7 @@ func TestParkedPartitionsAreClaimedOnlyOnceTheJoinIsCurrent(t *testing.T) {
 	assert.Len(t, m.parkedKeys(), 3)
 }
 
-func TestCanonicalEncodingShowsClockDriftWithinTheHorizon(t *testing.T) {
+func TestCanonicalEncodingShowsClockDriftOnlyForRecentTimes(t *testing.T) {
 	const sec = time.Second
 	for _, c := range []struct {
 		name  string

@@ -17,13 +17,13 @@ const defaultInterval = 2 * time.Second
 // once, unless keeps is set.
 type contrarian struct {
 	s     *script
-	p     *proc // the process to which it hands partitions back
+	p     *proc // the process to which the contrarian hands partitions back
 	id    lease.InstanceID
 	seq   uint64
 	beat  time.Duration
 	keeps bool
-	unfit bool            // it releases partitions as unfit
-	gotAt []time.Duration // the times at which it found that it held partitions
+	unfit bool            // the contrarian releases partitions as unfit
+	gotAt []time.Duration // the times at which the contrarian found that it held partitions
 }
 
 func newContrarian(s *script, p *proc, level uint8, in lease.Interest) *contrarian {

@@ -29,7 +29,7 @@ func memberWithPeers(peers ...*peer) *Member {
 	return m
 }
 
-func TestPeerSilenceGrowsByShortGapsBetweenReadBacks(t *testing.T) {
+func TestPeerSilenceCountsOnlyShortGapsBetweenReadBacks(t *testing.T) {
 	const sec = time.Second
 	for _, c := range []struct {
 		name       string
@@ -58,7 +58,7 @@ func TestPeerSilenceGrowsByShortGapsBetweenReadBacks(t *testing.T) {
 	}
 }
 
-func TestChallengeSilenceGrowsOnlyByShortGaps(t *testing.T) {
+func TestFastReclaimCountsOnlyShortGapsAsTheOldInstancesSilence(t *testing.T) {
 	p := challenge{active: true, since: time.Hour}
 	p.addSilence(500*ms, time.Hour+200*ms)
 	assert.Equal(t, 200*ms, p.silent, "the silence counts from the Join")
@@ -113,7 +113,7 @@ func TestWatcherHeartbeatsExactlyWhenAPeersTTLEnds(t *testing.T) {
 	assert.Equal(t, last, p.recordsOf(lease.KindEvict)[0].Evict.Targets[0].Renewed, "the Evict should name the peer's last renewal")
 }
 
-func TestOnlyTheFirstTwoWatchersWriteAnExpiryHeartbeat(t *testing.T) {
+func TestOnlyTheFirstTwoWatchersHeartbeatWhenAPeersTTLEnds(t *testing.T) {
 	s := newScript(t)
 	var ps []*proc
 	for _, n := range []string{"p1", "p2", "p3"} {
@@ -190,7 +190,7 @@ func rendezvous(x []byte, ps []*proc) []*proc {
 	return sorted
 }
 
-func TestRendezvousRankAgreesWithPlace(t *testing.T) {
+func TestRendezvousOrderSortsInstancesByDescendingHash(t *testing.T) {
 	ids := []lease.InstanceID{instance("a"), instance("b"), instance("c"), instance("d"), instance("e")}
 	x := []byte("x")
 	lease.Rank(x, ids)
@@ -337,7 +337,7 @@ func (m *Member) checkCaches(t testing.TB) {
 	m.detector.expiry = before
 }
 
-func TestPeerRenewalCancelsItsExpiryHeartbeat(t *testing.T) {
+func TestPeerRenewalCancelsTheHeartbeatScheduledForItsExpiry(t *testing.T) {
 	const sec = time.Second
 	p, q := &peer{ttl: 10 * sec, readAt: time.Hour, silent: 9 * sec}, &peer{ttl: 10 * sec, readAt: time.Hour, silent: 8 * sec}
 	m := memberWithPeers(p, q)

@@ -90,7 +90,7 @@ func TestClientInUseIsNotReportedForCrashedInstances(t *testing.T) {
 	s.until(time.Second, "q to notice that p is running", func() bool { return q.has(ClientInUse) })
 }
 
-func TestChallengeIsDecidedAtTheJoinNotAtTheEndOfTheBatch(t *testing.T) {
+func TestClientIDChallengeDependsOnWhoIsAliveWhenTheJoinIsApplied(t *testing.T) {
 	s := newScript(t)
 	a := s.process("a", Config{Client: "c"}, want())
 	s.pass(3 * time.Second)

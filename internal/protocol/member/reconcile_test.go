@@ -55,7 +55,7 @@ func TestReconcileStartsAHeldAndSubscribedPartition(t *testing.T) {
 	assert.Equal(t, 2, p.numRunning())
 }
 
-func TestPartitionBeyondEveryMembersCountIsReleased(t *testing.T) {
+func TestPartitionIsReleasedIfNoMembersPartitionCountIncludesIt(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want(partitionsOfT(2)))
 	q := s.process("q", Config{}, want(partitionsOfT(6)))
@@ -82,7 +82,7 @@ func TestDeletedWholeTopicIsReleasedAndClaimedWhenItReturns(t *testing.T) {
 	s.until(time.Second, "the topic to be claimed again", func() bool { return p.numRunning() == 1 })
 }
 
-func TestKeptPartitionsArePinnedAndUnreadUntilTheGraceEnds(t *testing.T) {
+func TestPartitionsKeptForARestartArePinnedAndUnreadForTheGracePeriod(t *testing.T) {
 	s := newScript(t)
 	p, q := balancedPair(s)
 	kept := p.m.Running()
@@ -127,7 +127,7 @@ func TestClaimRestartsWhenASubscriptionReplacesAManualClaim(t *testing.T) {
 	assert.Empty(t, p.recordsOf(lease.KindRelease))
 }
 
-func TestNewConsumerResumesKeptPartitions(t *testing.T) {
+func TestNewConsumerResumesPartitionsKeptForARestart(t *testing.T) {
 	s := newScript(t)
 	p, q := balancedPair(s)
 	kept := p.m.Running()

@@ -30,8 +30,9 @@ func TestDrainedOffsetIsRaisedButNeverLowered(t *testing.T) {
 	}
 }
 
-// The world state takes any topic ID that it has not seen for the newest. If a Release named the ID
-// of the drain after a heartbeat had named a later one, no progress would ever be recorded again.
+// The world state treats any topic ID that it has not seen as the newest. Suppose that a heartbeat
+// names the re-created topic's ID, and a Release then names the old ID from the time of the drain. No
+// committed offset would ever be recorded again.
 func TestATopicRecreatedAfterTheDrainKeepsItsNewID(t *testing.T) {
 	old, recreated := lease.TopicID{1}, lease.TopicID{2}
 	for name, test := range map[string]struct {
@@ -70,7 +71,8 @@ func TestATopicRecreatedAfterTheDrainKeepsItsNewID(t *testing.T) {
 	}
 }
 
-// While a re-creation is being noticed, the claim of a whole topic can hold partitions of both IDs.
+// Until the owner has noticed on every partition that a topic was re-created, its claim of the whole
+// topic can hold partitions with both the old and the new topic ID.
 func TestADrainDoesNotRecordAnOffsetUnderAnotherTopicID(t *testing.T) {
 	old, recreated := lease.TopicID{1}, lease.TopicID{2}
 	whole := lease.Key{Topic: "t", Partition: lease.WholeTopic}
@@ -94,7 +96,7 @@ func TestADrainDoesNotRecordAnOffsetUnderAnotherTopicID(t *testing.T) {
 }
 
 // The assignment does not yet reflect a Release that is in flight.
-func TestMayMoveWaitsForAReleaseInFlight(t *testing.T) {
+func TestMoveForBalanceWaitsForAReleaseInFlight(t *testing.T) {
 	s := newScript(t)
 	p, q := balancedPair(s)
 	mv := policy.Move{Key: firstRunning(p), To: q.id}
@@ -164,7 +166,7 @@ func TestSuccessorIsNeverAMemberWithAnUnfitMark(t *testing.T) {
 	assert.Equal(t, q.id, p.m.successor(other, true), "the mark applies to only one partition")
 }
 
-func TestTopicIDOfPrefersTheIDThatTheWorldStateLacks(t *testing.T) {
+func TestReleasePrefersTheTopicIDThatTheWorldStateHasNotSeen(t *testing.T) {
 	m, _, _ := settledMember(t, 4)
 	old, fresh, none := lease.TopicID{1}, lease.TopicID{2}, lease.TopicID{}
 	l, _ := m.world().Lease(part(1))
@@ -173,7 +175,7 @@ func TestTopicIDOfPrefersTheIDThatTheWorldStateLacks(t *testing.T) {
 	known, _ := m.world().Progress("t", 1)
 	require.Equal(t, old, known.TopicID)
 	for _, c := range []struct {
-		ids  []lease.TopicID // of partitions 0, 1, ...
+		ids  []lease.TopicID // the topic IDs of partitions 0, 1, ...
 		want lease.TopicID
 	}{
 		{nil, none},
@@ -195,7 +197,7 @@ func TestTopicIDOfPrefersTheIDThatTheWorldStateLacks(t *testing.T) {
 	}
 }
 
-func TestUnconfirmedPositionsOfAClaimAreSorted(t *testing.T) {
+func TestOffsetsNotYetReadBackAreListedInPartitionOrder(t *testing.T) {
 	m := memberWithPeers()
 	whole := lease.Key{Topic: "t", Partition: lease.WholeTopic}
 	for i := range int32(9) {
@@ -231,7 +233,7 @@ func TestDrainedPartitionResumesIfItNoLongerHasToMove(t *testing.T) {
 	assert.Equal(t, running, m.claims.byKey[k].phase)
 }
 
-func TestReleaseWaitsForTheJoinUnlessItIsUnfit(t *testing.T) {
+func TestReleaseWaitsForAPendingJoinUnlessItIsAnUnfitRelease(t *testing.T) {
 	for _, c := range []struct {
 		name           string
 		settled, leave bool
@@ -254,7 +256,7 @@ func TestReleaseWaitsForTheJoinUnlessItIsUnfit(t *testing.T) {
 	}
 }
 
-func TestResolveReleasesHandlesEachOutcome(t *testing.T) {
+func TestPendingReleaseResolvesAsAcceptedOrWithoutEffect(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		seq      uint64

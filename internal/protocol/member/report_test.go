@@ -215,7 +215,7 @@ func TestHeartbeatCarriesTheLatestLoad(t *testing.T) {
 }
 
 // If the assignment stops asking for a move and later asks again, the wait for that move starts over.
-func TestMoveWaitIsResetWhenTheAssignmentDropsTheMove(t *testing.T) {
+func TestHandoverWaitIsResetWhenTheAssignmentCancelsTheMove(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want(partitionsOfT(4)))
 	s.pass(3 * time.Second)
@@ -225,7 +225,7 @@ func TestMoveWaitIsResetWhenTheAssignmentDropsTheMove(t *testing.T) {
 	assert.NotContains(t, p.m.claims.moveSince, part(3))
 }
 
-func TestForgetPositionsDropsOnlyTheOffsetsOfThatClaim(t *testing.T) {
+func TestForgettingAClaimsOffsetsKeepsThoseOfOtherClaims(t *testing.T) {
 	s := newScript(t)
 	i := partitionsOfT(2)
 	i.Whole = true

@@ -10,7 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestWithdrawnMemberKeepsOnlyItsStalledPartitions(t *testing.T) {
+func TestHungConsumerKeepsOnlyItsStalledPartitions(t *testing.T) {
 	s := newScript(t)
 	p, q := s.process("p", Config{}, want(partitionsOfT(4))), s.process("q", Config{}, want(partitionsOfT(4)))
 	s.pass(10 * time.Second)
@@ -37,7 +37,7 @@ func TestWithdrawnMemberKeepsOnlyItsStalledPartitions(t *testing.T) {
 	assert.Equal(t, 2, p.numRunning())
 }
 
-func TestWithdrawnMemberKeepsPartitionsWithNoOtherSubscriber(t *testing.T) {
+func TestHungConsumerKeepsPartitionsWithNoOtherSubscriber(t *testing.T) {
 	s := newScript(t)
 	w := want(partitionsOfT(4))
 	p := s.process("p", Config{}, w)

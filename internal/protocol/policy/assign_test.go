@@ -20,8 +20,8 @@ func move(k lease.Key, from, to string) Move {
 
 func forced(m Move) Move { m.Forced = true; return m }
 
-func TestNewestLeasesMoveFirstAndGoToReceiversInOrder(t *testing.T) {
-	for _, others := range []int32{1, 40} { // the surplus is found by scanning the holder's leases in one case, and the topic's in the other
+func TestRebalanceMovesTheNewestLeasesFirstAndFillsMembersInOrder(t *testing.T) {
+	for _, others := range []int32{1, 40} { // with 1 other partition, the leases to move are found by scanning the owner's leases; with 40, by scanning the topic's
 		g := newGroup()
 		g.join("a", "a", topics(6, "t"), topics(others, "u"))
 		g.claim("a", key("t", 3))
@@ -84,8 +84,9 @@ func TestMovesAreSortedByTopicAndPartition(t *testing.T) {
 	}
 }
 
-// A topic that is subscribed to both as a whole and by partition forms two separate pools.
-func TestWholeTopicAndItsPartitionsAreSeparatePools(t *testing.T) {
+// If some members subscribe to a topic as a whole and others by partition, the two kinds of subscriber
+// are balanced separately.
+func TestWholeTopicAndPerPartitionSubscribersAreBalancedSeparately(t *testing.T) {
 	g := newGroup()
 	g.join("a", "a", topics(2, "s", "t"))
 	for _, topic := range []string{"s", "t"} {
@@ -115,7 +116,7 @@ func TestWholeTopicAndItsPartitionsAreSeparatePools(t *testing.T) {
 	}
 }
 
-func TestReceiversAreServedInOrderWhileTheyHaveRoom(t *testing.T) {
+func TestMovedPartitionsGoToMembersInOrderUpToTheirMaximum(t *testing.T) {
 	room := []int32{5, 0, 1, noLimit, 3}
 	gaps := []gap{{0, 0, -2}, {0, 1, 2}, {0, 2, 2}, {0, 3, 2}, {0, 4, 1}}
 	tk := &receivers{gaps: gaps, room: room}
@@ -145,8 +146,8 @@ func TestMemberAtItsMaximumGetsNothingUntilItHasRoom(t *testing.T) {
 	assert.Equal(t, id("a"), Compute(g.World).MovesOf(id("b"))[0].To)
 }
 
-// A member above its maximum keeps an overflowing partition if another move will make room for it. It
-// keeps only as many as its share of that topic.
+// A member above its maximum keeps an excess partition if moving one of another topic will bring it
+// within the maximum. It never keeps more than its fair share of a topic, though.
 func TestMemberAboveItsMaximumKeepsOnlyItsShareOfATopic(t *testing.T) {
 	g := newGroup()
 	in := lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 3}, {Topic: "u", Partitions: 1}}}
@@ -167,7 +168,7 @@ func TestMemberAboveItsMaximumKeepsOnlyItsShareOfATopic(t *testing.T) {
 
 // A partition with an unfit mark is in no member's share. If it must move, it goes to the member that
 // is furthest below its share and has room.
-func TestMarkedPartitionsOfADrainingMemberAreSpreadEvenly(t *testing.T) {
+func TestDrainingMembersPartitionsWithUnfitMarksAreSpreadEvenly(t *testing.T) {
 	const parts = 12
 	g := newGroup()
 	for _, n := range []string{"b", "c", "d"} {
@@ -217,11 +218,11 @@ func TestDrainedPartitionsGoToSuccessorsInMemberOrder(t *testing.T) {
 	}
 }
 
-func TestFreeListsOnlyPartitionsThatSomeMemberMayClaim(t *testing.T) {
+func TestFreePartitionListOmitsThoseThatNoMemberMayClaim(t *testing.T) {
 	g := newGroup()
 	g.join("a", "same", withMax(1, topics(3, "t")))
 	g.claim("a", key("t", 0))
-	g.join("b", "same", topics(3, "t")) // possibly a restart of a, so it is assigned nothing
+	g.join("b", "same", topics(3, "t")) // b may be a restart of a, so the balancing gives b nothing
 	p := Compute(g.World)
 	assert.Empty(t, p.Planned(id("a")), "a is at its maximum")
 	assert.Equal(t, []lease.Key{key("t", 1), key("t", 2)}, p.Planned(id("b")), "b is the only member that may claim them")
@@ -249,7 +250,7 @@ func TestFreePartitionsAreAssignedOnlyUpToTheMaximum(t *testing.T) {
 	assert.Len(t, p.Planned(id("b")), 5)
 }
 
-func TestUnsubscribedPartitionsGetForcedMoves(t *testing.T) {
+func TestPartitionMustMoveIfItsOwnerDoesNotSubscribeToIt(t *testing.T) {
 	g := newGroup()
 	g.join("z", "z", topics(2, "z"))
 	g.join("b", "b", topics(2, "b"))
@@ -278,7 +279,7 @@ func TestUnsubscribedPartitionsGetForcedMoves(t *testing.T) {
 	assert.Len(t, want, 8)
 }
 
-func TestSinglePartitionTopicsAreBalancedByTheirTotal(t *testing.T) {
+func TestSinglePartitionTopicsAreSpreadOverTheMembers(t *testing.T) {
 	g := newGroup()
 	for _, n := range names(3) {
 		g.join(n, n, topics(1, "t", "u", "v"))
@@ -291,7 +292,7 @@ func TestSinglePartitionTopicsAreBalancedByTheirTotal(t *testing.T) {
 
 // The order in which members receive partitions depends neither on their other subscriptions, nor on a
 // maximum that limits another topic.
-func TestReceiverOrderIgnoresOtherSubscriptions(t *testing.T) {
+func TestOrderOfMembersReceivingPartitionsIgnoresOtherSubscriptions(t *testing.T) {
 	for _, full := range []bool{false, true} {
 		g := newGroup()
 		g.join("h", "h", topics(8, "t"))
@@ -314,7 +315,7 @@ func TestReceiverOrderIgnoresOtherSubscriptions(t *testing.T) {
 
 // What a member cannot take because of its maximum is divided among the others. None of it goes to a
 // greedy member, or to one that may be in a crash loop.
-func TestExcessAboveAMaximumIsDividedAmongTheOthers(t *testing.T) {
+func TestPartitionsAboveAMembersMaximumAreDividedAmongTheOthers(t *testing.T) {
 	g := newGroup()
 	both := topics(6, "t", "u")
 	g.join("old", "same")

@@ -12,9 +12,10 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// movesOfSetWithFreeLead puts CoPartition and BalanceByLoad into effect, by ending the one worker
-// without them. That frees a/3, the lead (first key) of its set. It returns how often the assignment
-// then moves b/3, up to 10, if that move is always carried out first.
+// movesOfSetWithFreeLead puts CoPartition and BalanceByLoad into effect, by ending the only worker that
+// lacks those options. That frees a/3, the first partition (the lead) of the set {a/3, b/3}. The
+// function returns how often the assignment then moves b/3, up to 10, if that move is always carried
+// out first.
 func movesOfSetWithFreeLead(t *testing.T, level uint8, rates [4]int64) (passes int) {
 	f, in := newFleet(t, 0, 0, nil), coPartitioned(4, "a", "b")
 	in.Options |= lease.BalanceByLoad
@@ -37,7 +38,7 @@ func movesOfSetWithFreeLead(t *testing.T, level uint8, rates [4]int64) (passes i
 	return passes
 }
 
-func TestCoPartitionedSetWithAFreeLeadMovesAtMostOnce(t *testing.T) {
+func TestCoPartitionedSetWhoseFirstPartitionIsFreeMovesAtMostOnce(t *testing.T) {
 	most := 0
 	for n := range int64(4 * 4 * 4 * 4) {
 		rates := [4]int64{1 + n%4, 1 + n/4%4, 1 + n/16%4, 1 + n/64}
@@ -47,7 +48,7 @@ func TestCoPartitionedSetWithAFreeLeadMovesAtMostOnce(t *testing.T) {
 	assert.Equal(t, 10, most, "the assignment of level 5 never settles for some of these rates")
 }
 
-func TestCoPartitionAssignmentDoesNotSwitchToALargerSetHalfway(t *testing.T) {
+func TestCoPartitionRebalanceDoesNotAddMovesWhenHalfDone(t *testing.T) {
 	g, limited := &setGroup{group: newGroup()}, coPartitioned(2, "a", "b", "c")
 	limited.Max = 3
 	g.subscribe("p", limited)
@@ -59,7 +60,7 @@ func TestCoPartitionAssignmentDoesNotSwitchToALargerSetHalfway(t *testing.T) {
 	assert.Len(t, g.plan().Moves(), 1)
 }
 
-func TestSplitSetGoesToAMemberThatHoldsPartOfIt(t *testing.T) {
+func TestSplitCoPartitionedSetGoesToAMemberThatHoldsPartOfIt(t *testing.T) {
 	g := &setGroup{group: newGroup()}
 	for _, name := range []string{"p", "q", "r"} {
 		g.subscribe(name, coPartitioned(3, "a", "b"))
@@ -113,7 +114,7 @@ func extraMovesOfScatteredSets(t *testing.T, level uint8) (extra int) {
 	return extra
 }
 
-func TestScatteredSetsComeTogetherWithoutExtraMoves(t *testing.T) {
+func TestSplitCoPartitionedSetsAreReunitedWithoutExtraMoves(t *testing.T) {
 	assert.Zero(t, extraMovesOfScatteredSets(t, extension.Level))
 	assert.Positive(t, extraMovesOfScatteredSets(t, 5), "the assignment of level 5 makes extra moves")
 }
@@ -153,8 +154,9 @@ func TestCoPartitionedSetsSettleDespiteMaximumClaims(t *testing.T) {
 	}
 }
 
-// BenchmarkPlanOfSplitSets computes the assignment of the largest group for which moves are counted by
-// partition (maxKeyProblem), with every set split.
+// BenchmarkPlanOfSplitSets computes the assignment when every co-partitioned set is split between
+// members. The group is the largest for which the solver minimizes moves of single partitions (see
+// maxKeyProblem).
 func BenchmarkPlanOfSplitSets(b *testing.B) {
 	for _, members := range []int32{10, 100, 250} {
 		b.Run(fmt.Sprint(members), func(b *testing.B) {

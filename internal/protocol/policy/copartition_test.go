@@ -32,7 +32,7 @@ func coPartitioned(partitions int32, names ...string) lease.Interest {
 	return in
 }
 
-// crossedSets returns two members that each hold half of two sets.
+// crossedSets returns a group with two co-partitioned sets and two members. Each member holds half of each set.
 func crossedSets() *setGroup {
 	g := &setGroup{group: newGroup()}
 	g.subscribe("p", coPartitioned(2, "a", "b"))
@@ -42,7 +42,7 @@ func crossedSets() *setGroup {
 	return g
 }
 
-func TestSplitSetsGoToTheAssignedOwner(t *testing.T) {
+func TestSplitCoPartitionedSetIsReunitedAtItsAssignedOwner(t *testing.T) {
 	g := crossedSets()
 	g.join("old tool", "tool")
 	g.join("old worker", "worker", topics(1, "unrelated"))
@@ -90,7 +90,7 @@ func TestCoPartitionFallsBackToTheDefaultAssignmentAndRecovers(t *testing.T) {
 	}
 }
 
-func TestCoPartitionCoversOnlyTopicsThatAllMembersList(t *testing.T) {
+func TestCoPartitionCoversOnlyTopicsThatAllMembersSubscribeTo(t *testing.T) {
 	g := crossedSets()
 	g.subscribe("p", coPartitioned(2, "a", "b", "c"))
 	assert.Equal(t, []lease.Key{key("a", 0), key("b", 0)}, g.plan().Set(key("b", 0)))
@@ -98,7 +98,7 @@ func TestCoPartitionCoversOnlyTopicsThatAllMembersList(t *testing.T) {
 	assert.True(t, g.plan().Disputed("c"))
 }
 
-func TestCoPartitionWithUnequalAndMissingTopics(t *testing.T) {
+func TestCoPartitionAssignsAndReportsTopicsWithUnequalPartitionCounts(t *testing.T) {
 	g, in := &setGroup{group: newGroup()}, coPartitioned(0, "a", "b", "missing")
 	in.Topics[0].Partitions, in.Topics[1].Partitions = 1, 2
 	g.subscribe("p", in)
@@ -110,7 +110,7 @@ func TestCoPartitionWithUnequalAndMissingTopics(t *testing.T) {
 	assert.Contains(t, g.plan().SetProblems()[0].Describe(""), "b has 2 and a has 1")
 }
 
-func TestCoPartitionedSetWaitsForAParkedPart(t *testing.T) {
+func TestCoPartitionedSetDoesNotMoveWhileOneOfItsPartitionsIsParked(t *testing.T) {
 	g := crossedSets()
 	g.leave("q", true)
 	assert.Empty(t, g.plan().Moves())

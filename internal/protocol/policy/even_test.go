@@ -9,10 +9,11 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// randomEven returns a random problem without limits, in both its general and its even form. The
-// consumers of a cohort have the same weight and subscribe to the same pools. The second half of the
-// cohorts holds members' second subscriptions, which cover other pools. Some consumers are assigned
-// nothing new.
+// randomEven returns a random assignment problem in which no member has a maximum. It returns the input
+// for both solvers: the general one, and the faster one for groups without a maximum (evenProblem).
+// Consumers come in cohorts, which have the same weight and subscribe to the same topics. The second
+// half of the cohorts holds members' second subscriptions, which cover other topics. Some consumers are
+// assigned nothing new.
 func randomEven(r *rand.Rand, members, pools, units int) (*problem, *evenProblem) {
 	p, e := &problem{members: members}, &evenProblem{}
 	cohorts := 1 + r.IntN(3)
@@ -76,7 +77,8 @@ func randomEven(r *rand.Rand, members, pools, units int) (*problem, *evenProblem
 	return p, e
 }
 
-// evenSolution returns the solution of e in the form of p, as a number of units for each stake.
+// evenSolution converts the solution of e to the form that p uses: a number of partitions for each pair
+// of consumer and topic.
 func (p *problem) evenSolution(e *evenProblem) []int32 {
 	x := make([]int32, len(p.stakes))
 	for j := range e.pools {
@@ -100,9 +102,9 @@ func (p *problem) evenSolution(e *evenProblem) []int32 {
 	return x
 }
 
-// Without limits, the even solution is as good as the best one found by brute force, by each of the
-// four goals of problem in order.
-func TestEvenSolverMatchesBruteForce(t *testing.T) {
+// The solver for groups without a maximum must do as well as brute force, on each of the four goals
+// that the problem type lists, in order of importance.
+func TestSolverForUnlimitedClaimsMatchesBruteForce(t *testing.T) {
 	for seed := range rounds.Count(5000, 500) {
 		r := rand.New(rand.NewPCG(seed, 6))
 		p, e := randomEven(r, 1+r.IntN(4), 1+r.IntN(3), 3)
@@ -113,8 +115,9 @@ func TestEvenSolverMatchesBruteForce(t *testing.T) {
 	}
 }
 
-// For problems that are too large for brute force, the even solution is compared with that of the general solver.
-func TestEvenSolverMatchesTheGeneralSolver(t *testing.T) {
+// These problems are too large for brute force, so the solver for groups without a maximum is compared
+// with the general solver.
+func TestSolverForUnlimitedClaimsMatchesTheGeneralSolver(t *testing.T) {
 	for seed := range uint64(2000) {
 		r := rand.New(rand.NewPCG(seed, 7))
 		p, e := randomEven(r, 1+r.IntN(20), 1+r.IntN(12), 1+r.IntN(30))

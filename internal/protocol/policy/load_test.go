@@ -21,7 +21,8 @@ var shufflesFlag = flag.Uint64("shuffles", 0, "how many orders of the rates each
 
 func shuffles() uint64 { return cmp.Or(*shufflesFlag, rounds.Count(10, 2)) }
 
-// forShuffles runs a test on 4 workers and 24 partitions at rates 1/rank, in order and shuffled.
+// forShuffles runs a test on 4 workers and 24 partitions, where the nth busiest partition has 1/n of
+// the top message rate. It runs once with the rates in order, and then with them shuffled.
 func forShuffles(t *testing.T, test func(t *testing.T, f *fleet)) {
 	for seed := range shuffles() {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { test(t, newFleet(t, seed, 4, byRank(24))) })
@@ -35,11 +36,11 @@ func (f *fleet) resubscribe(change func(i int, in *lease.Interest)) {
 	}
 }
 
-func TestLoadSettlesNearTheOptimum(t *testing.T) {
+func TestBalanceByLoadSettlesNearTheBestAssignment(t *testing.T) {
 	forShuffles(t, func(t *testing.T, f *fleet) { f.requireSettles(30*time.Second, 12) })
 }
 
-func TestLoadEscapesLocalOptimaWithFewLargePartitions(t *testing.T) {
+func TestBalanceByLoadIsNearOptimalWithFewLargePartitions(t *testing.T) {
 	for seed := range 30 * shuffles() {
 		members := 2 + int(seed%4)
 		f := newFleet(t, seed, members, make([]float64, members+1+int(seed%9)))
@@ -51,7 +52,7 @@ func TestLoadEscapesLocalOptimaWithFewLargePartitions(t *testing.T) {
 	}
 }
 
-func TestLoadMovesNothingInAnHourOfNoise(t *testing.T) {
+func TestBalanceByLoadMovesNothingInAnHourOfNoisyTraffic(t *testing.T) {
 	forShuffles(t, func(t *testing.T, f *fleet) {
 		f.noise = 0.2
 		f.run(3 * time.Minute)
@@ -60,8 +61,8 @@ func TestLoadMovesNothingInAnHourOfNoise(t *testing.T) {
 	})
 }
 
-// With more members, some have a single partition, so noise averages out less.
-func TestLoadMovesNothingInNoiseWithADominantPartition(t *testing.T) {
+// With seven members, some own a single partition, so random variation in their load averages out less.
+func TestBalanceByLoadIgnoresNoiseIfOnePartitionDominates(t *testing.T) {
 	for name, seed := range map[string]uint64{"a ban on returning expires": 5, "a member looks 25% faster": 99} {
 		f := newFleet(t, seed, 7, byRank(24))
 		f.noise = 0.2
@@ -70,14 +71,14 @@ func TestLoadMovesNothingInNoiseWithADominantPartition(t *testing.T) {
 	}
 }
 
-func TestLoadDoesNotChaseNoisyHandlerTimes(t *testing.T) {
+func TestBalanceByLoadMakesFewMovesIfHandlerTimesAreNoisy(t *testing.T) {
 	const fleets = 25
 	moves := 0
 	for seed := range uint64(fleets) {
 		f := newFleet(t, seed, 4, append(byRank(6), byRank(6)...))
 		f.noise = 0.2
 		for range 60 {
-			for _, w := range f.workers { // as on a busy host
+			for _, w := range f.workers { // each worker's speed varies at random, as on a busy host
 				w.slowness = 1 + f.rng.ExpFloat64()/4
 			}
 			moves += f.run(reportInterval)
@@ -86,7 +87,7 @@ func TestLoadDoesNotChaseNoisyHandlerTimes(t *testing.T) {
 	assert.LessOrEqual(t, moves, 9*fleets, "including those that first balance the load")
 }
 
-func TestLoadFollowsTheHotPartition(t *testing.T) {
+func TestBalanceByLoadRebalancesWhenAnotherPartitionBecomesHot(t *testing.T) {
 	forShuffles(t, func(t *testing.T, f *fleet) {
 		f.run(time.Minute)
 		for range 3 {
@@ -97,7 +98,7 @@ func TestLoadFollowsTheHotPartition(t *testing.T) {
 	})
 }
 
-func TestLoadBalancesTheRestAroundADominantPartition(t *testing.T) {
+func TestBalanceByLoadEvensOutTheOthersIfOnePartitionDominates(t *testing.T) {
 	forShuffles(t, func(t *testing.T, f *fleet) {
 		f.hottest().rate *= 10
 		f.requireSettles(time.Minute, 12)
@@ -105,7 +106,7 @@ func TestLoadBalancesTheRestAroundADominantPartition(t *testing.T) {
 	})
 }
 
-func TestLoadRelievesASlowMember(t *testing.T) {
+func TestBalanceByLoadMovesWorkOffASlowMember(t *testing.T) {
 	for _, after := range []time.Duration{0, 10 * time.Minute} {
 		forShuffles(t, func(t *testing.T, f *fleet) {
 			f.run(after)
@@ -119,7 +120,7 @@ func TestLoadRelievesASlowMember(t *testing.T) {
 	}
 }
 
-func TestLoadDoesNotBlameTheOwnerOfAnExpensivePartitionForLong(t *testing.T) {
+func TestBalanceByLoadSettlesAfterOnePartitionsHandlerTimeTriples(t *testing.T) {
 	forShuffles(t, func(t *testing.T, f *fleet) {
 		f.run(10 * time.Minute)
 		f.hottest().cost *= 3
@@ -129,7 +130,7 @@ func TestLoadDoesNotBlameTheOwnerOfAnExpensivePartitionForLong(t *testing.T) {
 	})
 }
 
-func TestLoadCountsTheCostOfMessages(t *testing.T) {
+func TestBalanceByLoadCountsHandlerTimeAsWellAsMessageRate(t *testing.T) {
 	forShuffles(t, func(t *testing.T, f *fleet) {
 		for _, p := range f.traffic {
 			p.rate, p.cost = 100, time.Duration(p.rate)*10*time.Microsecond
@@ -140,7 +141,7 @@ func TestLoadCountsTheCostOfMessages(t *testing.T) {
 	})
 }
 
-func TestLoadIgnoresChangesThatAffectAllPartitions(t *testing.T) {
+func TestBalanceByLoadIgnoresChangesThatAffectAllPartitions(t *testing.T) {
 	forShuffles(t, func(t *testing.T, f *fleet) {
 		f.run(3 * time.Minute)
 		for _, factor := range []float64{5, 0.2, 1e-9, 1e9} {
@@ -156,7 +157,7 @@ func TestLoadIgnoresChangesThatAffectAllPartitions(t *testing.T) {
 	})
 }
 
-func TestLoadIgnoresWavesThatAffectAllPartitions(t *testing.T) {
+func TestBalanceByLoadIgnoresTrafficCyclesThatAffectAllPartitions(t *testing.T) {
 	for _, wave := range []struct{ ticks, height float64 }{{12, 0.3}, {31, 0.3}, {150, 0.6}} {
 		forShuffles(t, func(t *testing.T, f *fleet) {
 			f.noise = 0.05
@@ -175,7 +176,7 @@ func TestLoadIgnoresWavesThatAffectAllPartitions(t *testing.T) {
 	}
 }
 
-func TestLoadFollowsJoinsAndExits(t *testing.T) {
+func TestBalanceByLoadRebalancesWhenMembersJoinOrLeave(t *testing.T) {
 	forShuffles(t, func(t *testing.T, f *fleet) {
 		f.run(time.Minute)
 		f.leave(f.workers[1], false)
@@ -194,7 +195,7 @@ func TestLoadFollowsJoinsAndExits(t *testing.T) {
 	})
 }
 
-func TestLoadGivesWorkToANewMemberInALargeGroup(t *testing.T) {
+func TestBalanceByLoadGivesWorkToANewMemberInALargeGroup(t *testing.T) {
 	f := newFleet(t, 0, 40, slices.Repeat([]float64{100}, 320))
 	require.Zero(t, f.run(time.Minute))
 	w := f.join("new", extension.Level, loadInterest(320, "t"))
@@ -202,7 +203,7 @@ func TestLoadGivesWorkToANewMemberInALargeGroup(t *testing.T) {
 	assert.Equal(t, 6, f.w.HeldCount(w.id))
 }
 
-func TestLoadMovesNothingInARollingRestartWithGrace(t *testing.T) {
+func TestBalanceByLoadMovesNothingInARollingRestartWithAGracePeriod(t *testing.T) {
 	forShuffles(t, func(t *testing.T, f *fleet) {
 		f.workers[2].slowness = 3
 		f.run(3 * time.Minute)
@@ -215,18 +216,18 @@ func TestLoadMovesNothingInARollingRestartWithGrace(t *testing.T) {
 	})
 }
 
-func TestLoadHonoursWeight(t *testing.T) {
+func TestBalanceByLoadHonoursMemberWeights(t *testing.T) {
 	forShuffles(t, func(t *testing.T, f *fleet) {
 		f.resubscribe(func(i int, in *lease.Interest) { in.Weight = int32(i + 1) })
 		f.requireSettles(time.Minute, 12)
 	})
 }
 
-func TestLoadSwapsBetweenMembersAtTheirMaximum(t *testing.T) {
+func TestBalanceByLoadSwapsPartitionsBetweenMembersAtMaximumClaims(t *testing.T) {
 	forShuffles(t, func(t *testing.T, f *fleet) {
 		f.resubscribe(func(_ int, in *lease.Interest) { in.Max = 6 })
 		f.run(time.Minute)
-		assert.Less(t, slices.Max(f.loads()), 1.1*1.228) // the hottest partition and the five coldest
+		assert.Less(t, slices.Max(f.loads()), 1.1*1.228) // 1.228 is the load of the hottest partition plus the five coldest
 		f.resubscribe(func(i int, in *lease.Interest) { in.Max = []int32{2, 8, 8, 8}[i] })
 		f.run(time.Minute)
 		assert.LessOrEqual(t, f.w.HeldCount(f.workers[0].id), 2)
@@ -234,7 +235,7 @@ func TestLoadSwapsBetweenMembersAtTheirMaximum(t *testing.T) {
 	})
 }
 
-func TestLoadLeavesPinnedPausedAndUnfitPartitionsInPlace(t *testing.T) {
+func TestBalanceByLoadLeavesPinnedPausedAndUnfitPartitionsInPlace(t *testing.T) {
 	f := newFleet(t, 0, 4, byRank(24))
 	f.settle()
 	first, second := f.workers[0], f.workers[1]
@@ -251,7 +252,7 @@ func TestLoadLeavesPinnedPausedAndUnfitPartitionsInPlace(t *testing.T) {
 	assert.Equal(t, []*worker{first, second, paused}, []*worker{f.owner(key("t", 0)), f.owner(key("t", 1)), f.owner(key("t", 2))})
 }
 
-func TestLoadSendsNothingToAMemberThatHasPaused(t *testing.T) {
+func TestBalanceByLoadMovesNothingToAMemberThatHasPaused(t *testing.T) {
 	forShuffles(t, func(t *testing.T, f *fleet) {
 		f.run(3 * time.Minute)
 		for _, paused := range []bool{true, false} {
@@ -263,7 +264,7 @@ func TestLoadSendsNothingToAMemberThatHasPaused(t *testing.T) {
 	})
 }
 
-func TestLoadIsSteadyWithFewMessagesOfRandomCost(t *testing.T) {
+func TestBalanceByLoadIsStableWithLowTrafficAndRandomHandlerTimes(t *testing.T) {
 	forShuffles(t, func(t *testing.T, f *fleet) {
 		f.poisson = true
 		for _, p := range f.traffic {
@@ -273,7 +274,7 @@ func TestLoadIsSteadyWithFewMessagesOfRandomCost(t *testing.T) {
 	})
 }
 
-func TestLoadFindsASlowMemberWithFewMessagesOfRandomCost(t *testing.T) {
+func TestBalanceByLoadDetectsASlowMemberDespiteLowAndRandomTraffic(t *testing.T) {
 	forShuffles(t, func(t *testing.T, f *fleet) {
 		f.poisson = true
 		for _, p := range f.traffic {
@@ -286,7 +287,7 @@ func TestLoadFindsASlowMemberWithFewMessagesOfRandomCost(t *testing.T) {
 	})
 }
 
-func TestLoadRespectsDifferingSubscriptions(t *testing.T) {
+func TestBalanceByLoadAssignsPartitionsOnlyToTheirSubscribers(t *testing.T) {
 	forShuffles(t, func(t *testing.T, f *fleet) {
 		f.addTopic("u", slices.Repeat([]float64{100}, 24))
 		f.resubscribe(func(i int, in *lease.Interest) { *in = loadInterest(24, []string{"t", "u"}[:1+i%2]...) })
@@ -297,7 +298,7 @@ func TestLoadRespectsDifferingSubscriptions(t *testing.T) {
 	})
 }
 
-func TestLoadSumsThePartitionsOfAWholeTopic(t *testing.T) {
+func TestBalanceByLoadSumsThePartitionsOfAWholeTopicClaim(t *testing.T) {
 	f := newFleet(t, 0, 2, []float64{10, 490})
 	for _, topic := range names(5) {
 		f.addTopic(topic, []float64{50, 50})
@@ -307,8 +308,8 @@ func TestLoadSumsThePartitionsOfAWholeTopic(t *testing.T) {
 	assert.InDeltaSlice(t, []float64{0.5, 0.5}, f.loads(), 0.001)
 }
 
-// requireCountPlan carries out the assignment, and checks at each step that it equals the assignment by
-// count, which ignores options.
+// requireCountPlan carries out the assignment, and checks at each step that it equals the default
+// assignment, which balances partition counts and ignores BalanceByLoad.
 func (f *fleet) requireCountPlan() {
 	f.t.Helper()
 	for more := true; more; more = f.step() {
@@ -318,7 +319,7 @@ func (f *fleet) requireCountPlan() {
 	}
 }
 
-func TestLoadFallsBackToCountsIfASubscriberLacksTheOption(t *testing.T) {
+func TestBalanceByLoadFallsBackToPartitionCountsUnlessAllMembersSetIt(t *testing.T) {
 	for level, cause := range map[uint8]string{2: "runs an older release", extension.Level: "does not set the option"} {
 		f := newFleet(t, 0, 3, byRank(24))
 		f.run(time.Minute)
@@ -338,7 +339,7 @@ func TestLoadFallsBackToCountsIfASubscriberLacksTheOption(t *testing.T) {
 	}
 }
 
-func TestLoadUsesCountsWithoutMeasurementsOrTraffic(t *testing.T) {
+func TestBalanceByLoadUsesPartitionCountsWithoutMeasurementsOrTraffic(t *testing.T) {
 	f := newFleet(t, 0, 3, append(make([]float64, 23), 0.3))
 	f.requireCountPlan()
 	assert.Zero(t, f.run(5*time.Minute))
@@ -347,7 +348,7 @@ func TestLoadUsesCountsWithoutMeasurementsOrTraffic(t *testing.T) {
 	assert.Len(t, f.moves, 6)
 }
 
-func TestLoadAssignmentIsTheSameFromAnyCheckpoint(t *testing.T) {
+func TestBalanceByLoadMakesTheSameMovesAfterItsStateIsRestored(t *testing.T) {
 	history := func(restore bool) ([]Move, string) {
 		f := newFleet(t, 3, 4, byRank(24))
 		f.noise, f.workers[0].slowness = 0.2, 3
@@ -373,7 +374,7 @@ func TestLoadAssignmentIsTheSameFromAnyCheckpoint(t *testing.T) {
 	assert.Equal(t, wantState, state)
 }
 
-func TestLoadSumsACoPartitionedSet(t *testing.T) {
+func TestBalanceByLoadKeepsCoPartitionedSetsTogether(t *testing.T) {
 	forShuffles(t, func(t *testing.T, f *fleet) {
 		f.addTopic("a", slices.Repeat([]float64{20}, 24))
 		f.resubscribe(func(_ int, in *lease.Interest) { *in = loadInterest(24, "a", "t"); in.Options |= lease.CoPartition })
@@ -384,11 +385,11 @@ func TestLoadSumsACoPartitionedSet(t *testing.T) {
 	})
 }
 
-func TestLoadDoesNotChaseBursts(t *testing.T) {
+func TestBalanceByLoadMakesFewMovesUnderBurstyTraffic(t *testing.T) {
 	forShuffles(t, func(t *testing.T, f *fleet) {
 		moves := 0
 		for tick := range 300 {
-			for _, p := range f.traffic { // all have the same mean, and are silent four fifths of the time
+			for _, p := range f.traffic { // all partitions have the same mean rate, and are silent four fifths of the time
 				p.rate = 500 * float64(f.rng.IntN(5)/4)
 			}
 			if n := f.run(reportInterval); tick >= 75 {
@@ -399,9 +400,9 @@ func TestLoadDoesNotChaseBursts(t *testing.T) {
 	})
 }
 
-func TestLoadConvergesInRandomGroups(t *testing.T) {
+func TestBalanceByLoadConvergesInRandomGroups(t *testing.T) {
 	for seed := range 10 * shuffles() {
-		f := newFleet(t, seed, 1, byRank(9)) // this member can take everything
+		f := newFleet(t, seed, 1, byRank(9)) // the first member stays throughout, and can take every partition
 		f.addTopic("u", byRank(9))
 		f.resubscribe(func(_ int, in *lease.Interest) { *in = loadInterest(9, "t", "u") })
 		for i := range 12 {
@@ -416,7 +417,7 @@ func TestLoadConvergesInRandomGroups(t *testing.T) {
 				w.interest = in
 				f.subscribe(w)
 			}
-			if f.step(); f.rng.IntN(2) == 0 { // otherwise the next change interrupts this one
+			if f.step(); f.rng.IntN(2) == 0 { // in the other half of the cases, the next membership change interrupts the rebalance
 				f.run(20 * time.Second)
 			}
 		}
@@ -429,10 +430,10 @@ func TestLoadConvergesInRandomGroups(t *testing.T) {
 	}
 }
 
-func TestLoadSpreadsManyMovesOverSeveralRounds(t *testing.T) {
+func TestBalanceByLoadSpreadsManyMovesOverSeveralRounds(t *testing.T) {
 	const members, each = 600, 20
 	var p packing
-	for b := range members { // half of the members have nothing, so one round hardly lowers the peak
+	for b := range members { // half of the members own nothing, so one round of moves hardly lowers the highest load
 		p.bins = append(p.bins, bin{factor: 1024, room: noLimit, pools: []int32{0}})
 		for range b % 2 * each {
 			p.bins[b].items, p.bins[b].load = append(p.bins[b].items, int32(len(p.items))), p.bins[b].load+1024
@@ -448,7 +449,7 @@ func TestLoadSpreadsManyMovesOverSeveralRounds(t *testing.T) {
 	assert.LessOrEqual(t, p.peak(), int64(12*1024))
 }
 
-func TestLoadExchangesOneItemForSeveral(t *testing.T) {
+func TestBalanceByLoadSwapsOneLargePartitionForSeveralSmallOnes(t *testing.T) {
 	p := packing{bins: []bin{{factor: 1024, room: noLimit, pools: []int32{0}}, {factor: 1024, room: noLimit, pools: []int32{0}}}}
 	p.rank()
 	for i, work := range []int64{1, 1, 1, 1, 1, 1, 1, 1, 6, 6} { // the loads are 8 and 12, and no single move or swap helps

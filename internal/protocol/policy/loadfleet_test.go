@@ -39,7 +39,7 @@ type worker struct {
 	seq      uint64
 	level    uint8
 	slowness float64
-	credit   time.Duration // handler time that it has not used yet
+	credit   time.Duration // handler time that the worker has not used yet
 	interest lease.Interest
 	pinned   []lease.Key
 }
@@ -52,11 +52,11 @@ type traffic struct {
 	reading   extension.LoadReading
 	meter     *extension.LoadMeter
 	epoch     int64
-	lease     lease.Lease // see leaseOf
+	lease     lease.Lease // the partition's lease, cached by leaseOf
 	version   uint64      // the world state's version when lease was looked up
 }
 
-// byRank returns rates in proportion to 1/rank.
+// byRank returns n message rates in proportion to 1, 1/2, 1/3 and so on.
 func byRank(n int) []float64 {
 	rates := make([]float64, n)
 	for i := range rates {
@@ -124,8 +124,8 @@ func (f *fleet) owner(k lease.Key) *worker {
 	return nil
 }
 
-// leaseOf returns the lease that covers a partition. Every report needs it for all partitions, so it is
-// looked up only when the world state has changed.
+// leaseOf returns the lease that covers a partition. Every load report needs the leases of all
+// partitions, so they are cached until the world state changes.
 func (f *fleet) leaseOf(p *traffic) *lease.Lease {
 	if p.version != f.w.Version() {
 		_, p.lease, _ = f.w.Owner(p.key.Topic, p.key.Partition)
@@ -201,7 +201,8 @@ func (f *fleet) handle(c *extension.HandlerCost, calls int64, mean float64) {
 	}
 }
 
-// run lets time pass, with the workers reporting in turn, and returns the number of moves.
+// run advances the clock by d while the workers report their load in turn. It returns the number of
+// partitions that moved.
 func (f *fleet) run(d time.Duration) int {
 	f.moves = nil
 	f.settle()
@@ -265,7 +266,7 @@ func (f *fleet) loads() []float64 {
 	return loads
 }
 
-// requireNearOptimal proves by exhaustive search that the peak is within 10% of the best possible.
+// requireNearOptimal proves by exhaustive search that the busiest worker's load is within 10% of the best possible.
 func (f *fleet) requireNearOptimal() {
 	f.t.Helper()
 	limit := slices.Max(f.loads()) / 1.1

@@ -15,7 +15,7 @@ import (
 // Members of feature level 4 also compute the assignment, so in a group with such a member it must be
 // exactly theirs. The expected digest comes from running this test on release 291f842. The load figures
 // are integers, because the meters' floating point may differ between machines.
-func TestLoadAssignmentMatchesFeatureLevel4(t *testing.T) {
+func TestBalanceByLoadComputesTheSameAssignmentAsFeatureLevel4(t *testing.T) {
 	digest, moves := sha256.New(), 0
 	for seed := range uint64(40) {
 		f := newFleet(t, seed, 3, make([]float64, 12))

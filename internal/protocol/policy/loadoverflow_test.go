@@ -33,7 +33,7 @@ func overfill(t *testing.T, seed uint64, level uint8) (*fleet, lease.Key, *worke
 	return f, k, origin
 }
 
-func TestLoadReturnsAPartitionAboveAMaximumToItsPreviousOwner(t *testing.T) {
+func TestBalanceByLoadReturnsAnExcessPartitionToItsPreviousOwner(t *testing.T) {
 	for seed := range rounds.Count(20, 4) {
 		f, k, origin := overfill(t, seed, extension.Level)
 		assert.Equal(t, []Move{{Key: k, From: f.workers[0].id, To: origin.id, Forced: true}}, f.plan().Moves(), "seed %d", seed)
@@ -41,9 +41,9 @@ func TestLoadReturnsAPartitionAboveAMaximumToItsPreviousOwner(t *testing.T) {
 	}
 }
 
-// A member of feature level 5 also computes the assignment, so the result must match its release. That
-// release, 4e61078, passes this test.
-func TestLoadSendsOverflowToTheLeastLoadedMemberAtLevel5(t *testing.T) {
+// A member of feature level 5 also computes the assignment, so the result must match what its version
+// of Marshal computes. That version, commit 4e61078, passes this test.
+func TestBalanceByLoadAtLevel5MovesExcessPartitionToLeastLoadedMember(t *testing.T) {
 	for seed := range rounds.Count(20, 4) {
 		f, k, _ := overfill(t, seed, 5)
 		assert.Equal(t, []Move{{Key: k, From: f.workers[0].id, To: f.workers[1].id, Forced: true}}, f.plan().Moves(), "seed %d", seed)
@@ -52,7 +52,7 @@ func TestLoadSendsOverflowToTheLeastLoadedMemberAtLevel5(t *testing.T) {
 
 // A greedy member lowers its maximum. The group then has more partitions to balance than it had when
 // the balancing round began.
-func TestLoadKeepsItsAssignmentWhileAGreedyMemberShedsPartitions(t *testing.T) {
+func TestBalanceByLoadAddsNoMovesWhileAGreedyMemberGivesUpPartitions(t *testing.T) {
 	for seed := range rounds.Count(40, 8) {
 		f := newFleet(t, seed, 4, byRank(16))
 		f.run(10 * time.Minute)

@@ -29,7 +29,8 @@ func busyFleet(t *testing.T, members, partitions, empty int) *fleet {
 	return f
 }
 
-// serve spends one interval of a worker's handler on its partitions, oldest backlog first.
+// serve simulates one report interval of a worker's handler. The handler always takes its next message
+// from the partition with the most lag.
 func (f *fleet) serve(w *worker) {
 	var owned []*traffic
 	for _, p := range f.traffic {
@@ -104,7 +105,7 @@ func (f *fleet) announceSnapshot(w *worker) {
 	f.write(w, lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{Announces: true}})
 }
 
-func TestLoadTrialRestoresTheShareOfARecoveredWorker(t *testing.T) {
+func TestSlowMemberGetsItsPartitionsBackAfterItRecovers(t *testing.T) {
 	for _, c := range rounds.First(3, []struct {
 		name                             string
 		members, partitions, empty, slow int
@@ -165,7 +166,7 @@ func TestLoadTrialRestoresTheShareOfARecoveredWorker(t *testing.T) {
 	}
 }
 
-func TestLoadTrialsBackOffWhileAWorkerStaysSlow(t *testing.T) {
+func TestSlowMemberTrialsBackOffWhileTheMemberStaysSlow(t *testing.T) {
 	f := busyFleet(t, 3, 6, 0)
 	w := f.workers[0]
 	f.slowUntilIdle(w)
@@ -184,10 +185,10 @@ func TestLoadTrialsBackOffWhileAWorkerStaysSlow(t *testing.T) {
 	f.until(15*time.Minute, "it has its share", func() bool { return f.active(w) == 2 })
 	f.run(6 * time.Minute)
 	f.slowUntilIdle(w)
-	f.nextTrial(w, time.Minute) // the backoff has been forgotten
+	f.nextTrial(w, time.Minute) // the trial begins within a minute, because the recovery reset the backoff
 }
 
-func TestLoadTrialEndsEvenIfTheWorkerFinishesNothing(t *testing.T) {
+func TestSlowMemberTrialEndsEvenIfNoMessageIsFinished(t *testing.T) {
 	f := busyFleet(t, 3, 6, 0)
 	w := f.workers[0]
 	f.slowUntilIdle(w)
@@ -197,7 +198,7 @@ func TestLoadTrialEndsEvenIfTheWorkerFinishesNothing(t *testing.T) {
 	assert.Greater(t, second, first)
 }
 
-func TestLoadTrialsDoNotBackOffWhileThereIsNoTraffic(t *testing.T) {
+func TestSlowMemberTrialsDoNotBackOffWhileThereIsNoTraffic(t *testing.T) {
 	f := busyFleet(t, 3, 6, 0)
 	w, rate := f.workers[0], f.traffic[0].rate
 	f.slowUntilIdle(w)
@@ -211,7 +212,7 @@ func TestLoadTrialsDoNotBackOffWhileThereIsNoTraffic(t *testing.T) {
 	f.nextTrial(w, time.Minute)
 }
 
-func TestLoadTrialIsSkippedIfTheGroupHasSpareWorkers(t *testing.T) {
+func TestSlowMemberGetsNoTrialIfWorkersOutnumberPartitions(t *testing.T) {
 	f := busyFleet(t, 3, 3, 0)
 	f.join("spare", extension.Level, loadInterest(3, "t"))
 	f.slowUntilIdle(f.workers[0])
@@ -219,7 +220,7 @@ func TestLoadTrialIsSkippedIfTheGroupHasSpareWorkers(t *testing.T) {
 	assert.Empty(t, f.plan().Underused(), "there are more members than partitions")
 }
 
-func TestLoadTrialOfARestartedWorkerBeginsWithinAMinute(t *testing.T) {
+func TestSlowMemberTrialBeginsWithinAMinuteOfARestart(t *testing.T) {
 	f := busyFleet(t, 3, 6, 6)
 	w := f.workers[0]
 	f.slowUntilIdle(w)
@@ -231,7 +232,7 @@ func TestLoadTrialOfARestartedWorkerBeginsWithinAMinute(t *testing.T) {
 	f.until(time.Minute, "it is tried", func() bool { return f.active(w) > 0 })
 }
 
-func TestLoadTrialsWaitUntilNoSubscriberIsAtLevel4(t *testing.T) {
+func TestSlowMemberTrialsWaitUntilNoSubscriberIsAtFeatureLevel4(t *testing.T) {
 	f := busyFleet(t, 3, 8, 0)
 	w, old := f.workers[0], f.join("old", 4, loadInterest(8, "t"))
 	f.join("tool", 4, topics(1, "other"))
@@ -247,7 +248,7 @@ func TestLoadTrialsWaitUntilNoSubscriberIsAtLevel4(t *testing.T) {
 	f.until(time.Minute, "it has its share", func() bool { return f.active(w) >= 2 })
 }
 
-func TestLoadTrialsAreTheSameFromAnyCheckpoint(t *testing.T) {
+func TestSlowMemberTrialsMakeTheSameMovesAfterStateIsRestored(t *testing.T) {
 	history := func(restore bool) (moves []Move) {
 		f := busyFleet(t, 3, 6, 0)
 		f.workers[0].slowness = 15
@@ -266,8 +267,9 @@ func TestLoadTrialsAreTheSameFromAnyCheckpoint(t *testing.T) {
 	assert.Equal(t, moves, history(true))
 }
 
-// A snapshot from feature level 4 has the load figures but not the trials, and later readers may start from it.
-func TestLevel4SnapshotDropsLoadTrialsButKeepsLoadFigures(t *testing.T) {
+// A snapshot from a member at feature level 4 has the load figures, but not the trials of slow members.
+// Later readers may start from that snapshot, so every member must drop the trials.
+func TestFeatureLevel4SnapshotDropsSlowMemberTrialsButKeepsLoadFigures(t *testing.T) {
 	f := busyFleet(t, 3, 6, 0)
 	w, tool := f.workers[0], f.join("tool", 4, topics(1, "other"))
 	f.slowUntilIdle(w)
@@ -283,8 +285,8 @@ func TestLevel4SnapshotDropsLoadTrialsButKeepsLoadFigures(t *testing.T) {
 	assert.NotEmpty(t, f.plan().Moves())
 }
 
-// Partitions without traffic all have the same work, so ties decide which of them is swapped.
-func TestLoadCompletesASwapAtTheMaximumAmongEqualPartitions(t *testing.T) {
+// Partitions without traffic all have the same load, so tie-breaking decides which of them is swapped.
+func TestBalanceByLoadSettlesWithIdlePartitionsAndMembersAtMaximumClaims(t *testing.T) {
 	for seed := range rounds.Count(20, 5) {
 		f := newFleet(t, seed, 3, append(byRank(4), make([]float64, 8)...))
 		f.resubscribe(func(_ int, in *lease.Interest) { in.Max = 4 })
@@ -298,8 +300,8 @@ func TestLoadCompletesASwapAtTheMaximumAmongEqualPartitions(t *testing.T) {
 	}
 }
 
-// The partitions that the worker keeps count as busy only while it is slow.
-func TestLoadRestoresARecoveredWorkerWhosePartitionsCountAsIdle(t *testing.T) {
+// Traffic is so light that the worker's remaining partitions count as busy only while the worker is slow.
+func TestBalanceByLoadReturnsWorkToARecoveredWorkerUnderLightTraffic(t *testing.T) {
 	f := newFleet(t, 0, 3, slices.Repeat([]float64{0.75}, 60))
 	for _, p := range f.traffic {
 		p.cost = 50 * time.Millisecond

@@ -40,7 +40,7 @@ func TestAssignmentIsProportionalToWeight(t *testing.T) {
 	assert.Equal(t, []int{4, 2, 2}, g.counts(ns), "weights should apply even if each topic has only one partition")
 }
 
-func TestWholeTopicCountsAsOneUnit(t *testing.T) {
+func TestWholeTopicClaimCountsAsOnePartitionInBalancing(t *testing.T) {
 	g, ns := newGroup(), names(2)
 	for _, n := range ns {
 		g.join(n, n, whole(topics(50, "a", "b", "c")))
@@ -52,7 +52,7 @@ func TestWholeTopicCountsAsOneUnit(t *testing.T) {
 	}
 }
 
-func TestAssignmentRespectsEachMaximum(t *testing.T) {
+func TestAssignmentRespectsEachMembersMaximumClaims(t *testing.T) {
 	g, ns := newGroup(), names(3)
 	g.join("m0", "m0", withMax(2, topics(6, "a", "b")))
 	g.join("m1", "m1", topics(6, "a", "b"))
@@ -67,7 +67,7 @@ func TestAssignmentRespectsEachMaximum(t *testing.T) {
 	assert.Equal(t, -1, p.TurnOf(key("a", 0), id("m0")))
 }
 
-func TestOverflowIsTheNewestLeasesAboveTheMaximum(t *testing.T) {
+func TestMemberAboveItsMaximumGivesUpItsNewestLeases(t *testing.T) {
 	g := newGroup()
 	g.join("a", "a", topics(4, "t"))
 	g.claim("a", key("t", 3))
@@ -95,7 +95,7 @@ func TestParkedLeasesAreReservedForTheSameClientID(t *testing.T) {
 	assert.Empty(t, p.Parked(id("c")))
 }
 
-func TestParkedLeasesConvertBetweenWholeTopicAndPartitions(t *testing.T) {
+func TestParkedWholeTopicCanBeReclaimedAsPartitionsAndViceVersa(t *testing.T) {
 	g := newGroup()
 	g.join("a", "one", whole(topics(2, "t")))
 	g.claim("a", key("t", lease.WholeTopic))
@@ -200,7 +200,7 @@ func TestUnfitMarkCountsOnlyWhileSomeSubscriberHasNone(t *testing.T) {
 	assert.Equal(t, []int{1, 3}, g.counts(ns))
 }
 
-func TestPossibleCrashLoopIsAssignedNothingAndClaimsLast(t *testing.T) {
+func TestMemberInAPossibleCrashLoopIsAssignedNothingAndClaimsLast(t *testing.T) {
 	g := newGroup()
 	g.join("a", "same", topics(6, "t"))
 	g.claim("a", key("t", 0), key("t", 1), key("t", 2))
@@ -222,7 +222,7 @@ func TestPossibleCrashLoopIsAssignedNothingAndClaimsLast(t *testing.T) {
 	assert.Len(t, p.Moves(), 1)
 }
 
-func TestRestartedMemberIsAssignedNothingUntilItReclaims(t *testing.T) {
+func TestRestartedMemberIsAssignedNothingUntilItReclaimsParkedPartitions(t *testing.T) {
 	g := newGroup()
 	g.join("a", "one", topics(6, "t"))
 	g.join("b", "two", topics(6, "t"))
@@ -328,7 +328,7 @@ func TestDeletedWholeTopicIsFreed(t *testing.T) {
 	assert.Empty(t, Compute(g.World).Free())
 }
 
-func TestAssignmentWithDifferentSubscriptions(t *testing.T) {
+func TestAssignmentDividesEachTopicAmongItsOwnSubscribers(t *testing.T) {
 	g, ns := newGroup(), names(3)
 	g.join("m0", "m0", topics(4, "a"))
 	g.join("m1", "m1", topics(4, "a"), topics(6, "b"))
@@ -410,7 +410,7 @@ func TestUnfitMemberHasTheLastClaimTurn(t *testing.T) {
 	}
 }
 
-func TestOverflowStaysIfAnotherMoveMakesRoom(t *testing.T) {
+func TestMemberAboveItsMaximumKeepsItsNewestLeaseIfAnotherMovesAway(t *testing.T) {
 	g := newGroup()
 	g.join("a", "a", topics(2, "t", "u"))
 	g.claim("a", key("t", 0))

@@ -11,9 +11,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// randomProblem returns a small random problem. Its members have one or two consumers, and some units
-// are already held. Unless equal is set, the consumers also have weights and limits, and stakes in only
-// some of the pools.
+// randomProblem returns a small random assignment problem. Its members have one or two consumers, and
+// some partitions are already held. Unless equal is set, the consumers also have weights and maxima,
+// and subscribe to only some of the topics.
 func randomProblem(r *rand.Rand, equal bool) *problem {
 	p := &problem{members: 1 + r.IntN(4)}
 	for m := range p.members {
@@ -58,8 +58,8 @@ func randomProblem(r *rand.Rand, equal bool) *problem {
 	return p
 }
 
-// price is the cost of a solution, computed from the solution alone. Its fields are the four goals of
-// problem, the most important first.
+// price is the cost of a solution, computed from the solution alone. It has a field for each of the
+// four goals that the problem type lists, the most important first.
 type price struct {
 	unplaced, pool int64
 	total          *big.Int
@@ -135,8 +135,9 @@ func (p *problem) solution() []int32 {
 	return x
 }
 
-// The solution is as good as the best one found by brute force, by each of the four goals of problem in order.
-func TestGeneralSolverMatchesBruteForce(t *testing.T) {
+// The solver must do as well as brute force, on each of the four goals that the problem type lists, in
+// order of importance.
+func TestAssignmentSolverMatchesBruteForce(t *testing.T) {
 	for seed := range rounds.Count(1500, 150) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		p := randomProblem(r, seed%4 == 0)
@@ -146,9 +147,9 @@ func TestGeneralSolverMatchesBruteForce(t *testing.T) {
 	}
 }
 
-// The initial solution and the levelling are only shortcuts. Starting from the worst solution, in which
-// no unit is placed, the search finds one that is just as good.
-func TestSolverSearchAloneFindsTheOptimum(t *testing.T) {
+// The solver's steps before its final search are only shortcuts. Even if it starts with no partition
+// assigned, the search finds an optimal assignment.
+func TestSolverFindsTheBestAssignmentFromAnEmptyOne(t *testing.T) {
 	for seed := range rounds.Count(1000, 200) {
 		p := randomProblem(rand.New(rand.NewPCG(seed, 2)), false)
 		p.divide()
@@ -182,7 +183,8 @@ func TestHalfFinishedAssignmentNeedsOnlyTheRemainingMoves(t *testing.T) {
 		}
 		var done int64
 		for j := range q.pools {
-			// Some consumers with too many units give some up, and some with too few take them.
+			// Carry out some of the moves: consumers with too many partitions give some up, and those
+			// with too few take them.
 			unheld := q.pools[j].units
 			for _, s := range q.stakesOf(j) {
 				unheld -= s.held
@@ -216,7 +218,7 @@ func TestHalfFinishedAssignmentNeedsOnlyTheRemainingMoves(t *testing.T) {
 }
 
 // Shares are proportional to weight and capped at the limits. The excess is divided by weight among the others.
-func TestSharesFollowWeightsUpToTheLimits(t *testing.T) {
+func TestPartitionSharesFollowMemberWeightsUpToTheMaximum(t *testing.T) {
 	one := func(units int32, stakes ...stake) []float64 {
 		p := &problem{members: len(stakes), pools: []pool{{units: units, to: int32(len(stakes))}}}
 		for i := range stakes {
@@ -244,8 +246,9 @@ func TestSharesFollowWeightsUpToTheLimits(t *testing.T) {
 	assert.Equal(t, []float64{1 << 18, 1 << 18}, one(1<<19, stake{weight: most}, stake{weight: most}))
 }
 
-// Without limits, each member gets its exact share rounded up or down, both for each pool and in total.
-func TestSharesAreRoundedUpOrDown(t *testing.T) {
+// If no maximum applies, each member gets its exact share of the partitions rounded up or down, both
+// for each topic and in total.
+func TestEachMemberGetsItsExactShareOfPartitionsRoundedUpOrDown(t *testing.T) {
 	for seed := range rounds.Count(2000, 400) {
 		r := rand.New(rand.NewPCG(seed, 4))
 		p := &problem{members: 1 + r.IntN(8)}

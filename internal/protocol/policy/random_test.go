@@ -287,7 +287,7 @@ func TestAssignmentIsDeterministic(t *testing.T) {
 }
 
 // A planner that has followed every record computes the same assignment as one that has just read a snapshot.
-func TestReusedPlannerMatchesAFreshOne(t *testing.T) {
+func TestAssignmentIsTheSameFromAReusedPlannerAndAFreshOne(t *testing.T) {
 	for seed := range rounds.Count(60, 30) {
 		g := newRandomGroup(seed, seed%3 > 0)
 		var old Planner

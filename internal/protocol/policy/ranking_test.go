@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestRankingPopsLowestValueFirstThenLowestID(t *testing.T) {
+func TestPriorityQueuePopsLowestValueFirstThenLowestID(t *testing.T) {
 	by := []fixed{3, 1, 2, 1, 3, 0, 2, 2, 1, 0, 3}
 	want := []int32{5, 9, 1, 3, 8, 2, 6, 7, 0, 4, 10}
 	ids := make([]int32, len(by))

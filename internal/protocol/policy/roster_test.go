@@ -11,7 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestPlannerReusesAnUnchangedRosterAndLayout(t *testing.T) {
+func TestPlannerReusesCachedMembersAndSubscriptionsUntilTheyChange(t *testing.T) {
 	g := newGroup()
 	g.join("z", "z", topics(9, "t"))
 	g.leave("z", true)
@@ -51,7 +51,7 @@ func TestPlannerReusesAnUnchangedRosterAndLayout(t *testing.T) {
 	step(func() { g.join("d", "d", topics(1, "t")) }, false, false)
 }
 
-func TestRosterMemberMatchesOnlyTheSameIDSubscriptionsAndPins(t *testing.T) {
+func TestCachedMemberIsStaleIfItsIDSubscriptionsOrPinsChange(t *testing.T) {
 	wants, pins := []lease.Interest{topics(1, "t")}, []lease.Key{key("t", 0)}
 	in := lease.Instance{ID: id("a"), Interests: wants, Pinned: pins}
 	m := member{id: id("a"), wants: &wants[0], pinned: &pins[0]}
@@ -73,7 +73,7 @@ func TestRosterMemberMatchesOnlyTheSameIDSubscriptionsAndPins(t *testing.T) {
 	assert.False(t, none.matches(&in))
 }
 
-func TestEqualSubscriptionListsShareAnIndex(t *testing.T) {
+func TestEqualSubscriptionListsAreStoredOnce(t *testing.T) {
 	all := func() [][]lease.Interest {
 		return [][]lease.Interest{
 			nil, {topics(1, "t")}, {topics(2, "t")}, {topics(1, "u")}, {topics(1, "t", "u")}, {topics(1, "t"), topics(1, "u")},
@@ -103,7 +103,7 @@ func TestEqualSubscriptionListsShareAnIndex(t *testing.T) {
 	assert.False(t, l.matches(append([]subscriptionList{w.list[1]}, w.list[1:]...)))
 }
 
-func TestLayoutCountsEachTopicOncePerSubscriptionList(t *testing.T) {
+func TestTopicListedTwiceByAMemberBelongsToItsFirstSubscription(t *testing.T) {
 	twice := lease.Interest{Topics: append(topics(2, "b").Topics, topics(1, "b", "a").Topics...)}
 	l := newLayout([]subscriptionList{
 		{interests: []lease.Interest{twice, topics(5, "b", "c")}},
@@ -157,7 +157,7 @@ func TestMaximumCountsOnlyPartitionsOfItsSubscription(t *testing.T) {
 	assert.Equal(t, []lease.Key{key("t", 0), key("t", 2), key("u", 1), key("u", 2)}, Compute(g.World).Overflow(id("a")))
 }
 
-func TestWantsCoversSubscriptionsAndPins(t *testing.T) {
+func TestMemberMayOwnOnlySubscribedOrPinnedPartitions(t *testing.T) {
 	g := newGroup()
 	g.joinPinned("a", "a", []lease.Key{key("x", 7)}, topics(3, "t"), whole(topics(2, "u")))
 	g.join("b", "b", topics(2, "u"))
@@ -213,7 +213,7 @@ func intersect(a, b []lease.Key) (both []lease.Key) {
 	return both
 }
 
-func TestUnfitMarksOnHeldPartitions(t *testing.T) {
+func TestUnfitMarksCountOnlyForPartitionsWithAFitSubscriber(t *testing.T) {
 	g := newGroup()
 	for _, n := range []string{"a", "b", "c"} {
 		g.join(n, n, topics(3, "t"))
@@ -257,9 +257,9 @@ func TestCrashLoopIsSuspectedUntilAllOlderInstancesRenew(t *testing.T) {
 	assert.Equal(t, []bool{false, false, false, true}, shadowed(), "any silent older instance counts, not only the newest")
 }
 
-// When a maximum applies and members are equally far behind, tieNumber decides which is rounded up.
-// That number is the same in every process, and differs between topics.
-func TestTiesAreBrokenByAHashOfMemberAndTopic(t *testing.T) {
+// When a maximum applies and members are equally far below their shares, a hash (tieNumber) decides
+// which gets the extra partition. The hash is the same in every process, and differs between topics.
+func TestAssignmentTiesAreBrokenByAHashOfMemberAndTopic(t *testing.T) {
 	seed := func(name string) uint64 {
 		i := id(name)
 		var a, b uint64
@@ -278,7 +278,7 @@ func TestTiesAreBrokenByAHashOfMemberAndTopic(t *testing.T) {
 		g.join("x", "x", in)
 		g.claim("x", key(topic, 1))
 		g.release("x", lease.InstanceID{}, true, key(topic, 1))
-		g.claim("full", key(topic, 1)) // it is in no member's share, but counts towards the maximum
+		g.claim("full", key(topic, 1)) // this partition has an unfit mark, so it is not balanced, but it counts towards the maximum
 		sum := uint64(crc32.ChecksumIEEE([]byte(topic)))
 		want := "y"
 		if tieNumber(sum, seed("x")) < tieNumber(sum, seed("y")) {
@@ -294,7 +294,7 @@ func TestTiesAreBrokenByAHashOfMemberAndTopic(t *testing.T) {
 	assert.Equal(t, [3]uint32{0x1130efe8, 0x0adaf0e7, 0xd0c7a4f8}, [3]uint32{tieNumber(1, 2), tieNumber(2, 1), tieNumber(1<<31, 1<<63)}, "these values must never change, because members of different releases must compute the same assignment")
 }
 
-func TestMaximumBindsOnlyIfItIsBelowTheShare(t *testing.T) {
+func TestMaximumClaimsAffectsTheAssignmentOnlyIfBelowTheFairShare(t *testing.T) {
 	binds := func(do func(g *group)) bool {
 		g := newGroup()
 		do(g)
@@ -377,7 +377,7 @@ func TestLeaseOfTheFirstMemberIsNotMistakenForParked(t *testing.T) {
 	assert.Empty(t, Compute(g.World).Parked(id("a")))
 }
 
-func TestStakesCountsEachSubscriberInEachPool(t *testing.T) {
+func TestAssignmentProblemSizeCountsEachSubscriberOncePerTopic(t *testing.T) {
 	g := newGroup()
 	g.join("a", "a", topics(2, "t", "u", "v"))
 	g.join("b", "b", topics(2, "t", "u", "v"), topics(1, "w"))
@@ -385,7 +385,7 @@ func TestStakesCountsEachSubscriberInEachPool(t *testing.T) {
 	assert.Equal(t, 3+4+3, newRoster(g.World.Instances(), nil).stakes())
 }
 
-func TestAheadIsHeldPartitionsMinusTheShare(t *testing.T) {
+func TestMemberImbalanceIsItsPartitionCountMinusItsFairShare(t *testing.T) {
 	for _, full := range []bool{false, true} {
 		g := newGroup()
 		g.join("a", "a", topics(6, "t"))

@@ -59,7 +59,8 @@ func (f *fleet) claim(w *worker, keys ...lease.Key) {
 	f.write(w, lease.Record{Kind: lease.KindClaim, Claim: lease.Claim{Keys: keys}})
 }
 
-// publish reports the rates of the held partitions until a balancing round has begun with them.
+// publish reports the message rates of the held partitions until BalanceByLoad has begun a round of
+// balancing with those rates.
 func (f *fleet) publish(rate func(lease.Key) int64) {
 	reports := map[*worker][]extension.PartitionLoad{}
 	for k := range f.w.Leases() {

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// requireConsistent checks the invariants that hold between any two steps of the even solver.
+// requireConsistent checks the invariants that hold between any two steps of the solver for groups without a maximum.
 func (e *evenProblem) requireConsistent(t *testing.T, p *problem) {
 	t.Helper()
 	share, ahead := make([]fixed, p.members), make([]fixed, p.members)
@@ -52,7 +52,8 @@ func (e *evenProblem) requireConsistent(t *testing.T, p *problem) {
 	}
 }
 
-// squares measures how uneven the members' totals are, as a sum of squares.
+// squares measures imbalance: it sums the squares of the differences between each member's partition
+// count and its fair share.
 func (e *evenProblem) squares() (sum float64) {
 	for _, a := range e.ahead {
 		sum += float64(a) * float64(a)
@@ -60,8 +61,8 @@ func (e *evenProblem) squares() (sum float64) {
 	return sum
 }
 
-// Each step of the even solver is checked against a simple computation over all subscribers.
-func TestEvenSolverStepsMatchASimpleModel(t *testing.T) {
+// Each step of the solver for groups without a maximum is checked against a simple computation over all subscribers.
+func TestSolverForUnlimitedClaimsMatchesASimpleModelAtEachStep(t *testing.T) {
 	for seed := range uint64(120) {
 		r := rand.New(rand.NewPCG(seed, 8))
 		p, e := randomEven(r, 1+r.IntN(10), 1+r.IntN(6), 14)
@@ -160,9 +161,10 @@ func TestEvenSolverStepsMatchASimpleModel(t *testing.T) {
 	}
 }
 
-// uniformProblem returns a problem, in both forms, whose members all subscribe to all pools. Each list
-// in pools names the members to round up in one pool, and that pool has one unit for each of them. A
-// list must be shorter than the group, so that every share is less than one unit.
+// uniformProblem returns the inputs of both solvers for a group whose members all subscribe to all
+// topics. Each list in pools describes one topic: it names the members that are to get a partition, and
+// the topic has one partition for each of them. A list must be shorter than the group, so that every
+// fair share is less than one partition.
 func uniformProblem(members int32, pools ...[]int32) (*problem, *evenProblem) {
 	p, e := &problem{members: int(members)}, &evenProblem{cohorts: make([][]int32, 1)}
 	for m := range members {
@@ -181,7 +183,8 @@ func uniformProblem(members int32, pools ...[]int32) (*problem, *evenProblem) {
 	return p, e
 }
 
-// roundUp gives the slots to the listed subscribers in order, as if the solver had chosen them.
+// roundUp gives each topic's leftover partitions to the listed subscribers in order, as if the solver
+// had chosen them.
 func (e *evenProblem) roundUp(pools ...[]int32) {
 	i := 0
 	for _, up := range pools {
@@ -193,7 +196,7 @@ func (e *evenProblem) roundUp(pools ...[]int32) {
 	}
 }
 
-func TestEvenLevellingAloneBalancesTheTotals(t *testing.T) {
+func TestBalancingBringsMemberTotalsWithinOnePartition(t *testing.T) {
 	for _, pools := range [][][]int32{
 		{{0, 1}, {0, 1}, {0, 1}, {0, 1}, {0, 1}, {0, 1}},
 		{{4, 3}, {4, 3}, {4, 3}, {4, 3}, {4, 3}, {4, 3}},
@@ -220,7 +223,7 @@ func TestEvenLevellingAloneBalancesTheTotals(t *testing.T) {
 	}
 }
 
-func TestEvenLevellingLeavesBalancedTotalsAlone(t *testing.T) {
+func TestBalancingLeavesAnEvenAssignmentUnchanged(t *testing.T) {
 	pools := [][]int32{{0}, {1}, {3}, {2}}
 	_, e := uniformProblem(5, pools...)
 	e.reset(5)
@@ -232,7 +235,7 @@ func TestEvenLevellingLeavesBalancedTotalsAlone(t *testing.T) {
 	assert.Equal(t, before, e.slots)
 }
 
-func TestEvenLevellingPrefersSlotsThatAreNotHeldYet(t *testing.T) {
+func TestBalancingPrefersToReassignPartitionsThatAreNotHeldYet(t *testing.T) {
 	for _, kept := range [][]int{{0, 2}, {4, 1}, {3, 4}} {
 		pools := [][]int32{{1}, {1}, {1}, {1}, {1}}
 		p, e := uniformProblem(3, pools...)
@@ -262,9 +265,9 @@ func TestEvenLevellingPrefersSlotsThatAreNotHeldYet(t *testing.T) {
 	}
 }
 
-func TestFindTransferPicksAnEligibleReceiver(t *testing.T) {
-	// Members 0 and 1 subscribe to the first two pools. Member 1 has a second subscription to the last
-	// pool. Member 2 is assigned nothing new.
+func TestBalancingMovesAPartitionOnlyToAMemberThatMayTakeIt(t *testing.T) {
+	// Members 0 and 1 subscribe to the first two topics. Member 1 has a second subscription to the last
+	// topic. Member 2 is assigned nothing new.
 	e := &evenProblem{
 		member: []int32{0, 1, 1, 2}, weight: []int32{1, 1, 1, 1}, cohort: []int32{0, 0, 1, noCohort},
 		cohorts: [][]int32{{0, 1}, {2}},
@@ -307,7 +310,8 @@ func TestFindTransferPicksAnEligibleReceiver(t *testing.T) {
 	assert.Equal(t, []int32{1, 0, none}, e.first)
 }
 
-// onePoolProblem returns a problem with one pool, in which each stake has its own consumer and member.
+// onePoolProblem returns an assignment problem with one topic of the given number of partitions. Each
+// entry in stakes describes one subscriber, which is a member of its own.
 func onePoolProblem(units int32, stakes ...stake) *problem {
 	p := &problem{members: len(stakes), pools: []pool{{units: units, to: int32(len(stakes))}}, ahead: make([]fixed, len(stakes))}
 	for i := range stakes {
@@ -321,7 +325,7 @@ func onePoolProblem(units int32, stakes ...stake) *problem {
 	return p
 }
 
-func TestSpreadGivesLeftoverUnitsToTheStakeLeastAboveItsShare(t *testing.T) {
+func TestLeftoverPartitionsGoToTheMemberLeastAboveItsFairShare(t *testing.T) {
 	p := onePoolProblem(10, stake{x: 1, hi: 1}, stake{x: 1, hi: 3}, stake{x: 1, hi: 5, most: 1})
 	p.spread(0)
 	assert.Equal(t, []int32{4, 5, 1}, p.solution(), "stakes should take turns once they are equal")
@@ -337,7 +341,7 @@ func TestSpreadGivesLeftoverUnitsToTheStakeLeastAboveItsShare(t *testing.T) {
 	assert.Equal(t, []int32{1, 2}, p.solution())
 }
 
-func TestInitialSolutionPrefersHoldersThenMembersBehind(t *testing.T) {
+func TestInitialAssignmentPrefersOwnersThenMembersBelowTheirShare(t *testing.T) {
 	two := func() *problem {
 		p := &problem{members: 3, pools: []pool{{units: 5, from: 0, to: 3}, {units: 5, from: 3, to: 6}}}
 		for m := range int32(3) {
@@ -376,7 +380,7 @@ func TestInitialSolutionPrefersHoldersThenMembersBehind(t *testing.T) {
 	assert.Equal(t, []int32{2, 1, 2, 2, 1, 2}, p.solution(), "no consumer may exceed its limit")
 }
 
-func TestLevelStakeTakesFromTheMemberFurthestAhead(t *testing.T) {
+func TestBalancingTakesFromTheMemberFurthestAboveItsFairShare(t *testing.T) {
 	newProblem := func() *problem {
 		p := onePoolProblem(9, stake{x: 1, lo: 1, hi: 2}, stake{x: 2, lo: 1, hi: 2}, stake{x: 2, lo: 1, hi: 2}, stake{x: 2, lo: 2, hi: 3}, stake{x: 2, lo: 1, hi: 2})
 		p.ahead = []fixed{-unit, unit / 2, unit, 3 * unit, unit}
@@ -407,7 +411,7 @@ func TestLevelStakeTakesFromTheMemberFurthestAhead(t *testing.T) {
 	assert.Equal(t, []int32{1, 2, 2, 2, 2}, p.solution(), "a stake that is already rounded up should take nothing")
 }
 
-func TestGeneralLevellingBalancesTheTotals(t *testing.T) {
+func TestBalancingSpreadsPartitionsThatAllStartOnOneMember(t *testing.T) {
 	const members, pools = 4, 6
 	for _, first := range []int32{0, 2} {
 		p := &problem{members: members, ahead: make([]fixed, members)}
@@ -449,9 +453,9 @@ func TestGeneralLevellingBalancesTheTotals(t *testing.T) {
 	}
 }
 
-// The cost of one more unit is what it adds to the squared distance from the rounded share, and to the
-// number of moves.
-func TestCostOfAddingOrRemovingAUnit(t *testing.T) {
+// The cost of giving a member one more partition has two parts: the change in the squared distance from
+// its rounded fair share, and the change in the number of moves.
+func TestSolverCostOfAPartitionIsTheChangeInImbalanceAndMoves(t *testing.T) {
 	square := func(s stake) int64 { out := int64(max(s.lo-s.x, s.x-s.hi, 0)); return out * out }
 	for lo := range int32(3) {
 		for hi := lo; hi <= lo+1; hi++ {
@@ -481,8 +485,9 @@ func TestCostOfAddingOrRemovingAUnit(t *testing.T) {
 	assert.Equal(t, cost{4, 7, 10}, cost{1, 2, 3}.plus(cost{3, 5, 7}))
 }
 
-// Members without a common pool cannot exchange units. That must not stop the levelling of the others.
-func TestEvenLevellingBalancesDisjointSubscriptions(t *testing.T) {
+// Members without a common topic cannot exchange partitions. That must not stop the balancing among
+// members that do have one.
+func TestBalancingEvensOutEachSubgroupIfSubgroupsShareNoTopic(t *testing.T) {
 	for seed := range uint64(40) {
 		r := rand.New(rand.NewPCG(seed, 10))
 		const cohorts, members, each = 3, 9, 4
@@ -516,8 +521,9 @@ func TestEvenLevellingBalancesDisjointSubscriptions(t *testing.T) {
 	}
 }
 
-// The earlier steps are only shortcuts. Starting from any rounding, improve finds an optimal solution.
-func TestEvenImproveAloneFindsTheBestRounding(t *testing.T) {
+// The solver's earlier steps are only shortcuts. Its last step, improve, finds an optimal assignment
+// whichever members start with the leftover partitions.
+func TestSolverForUnlimitedClaimsFindsTheOptimumFromARandomStart(t *testing.T) {
 	for seed := range uint64(150) {
 		r := rand.New(rand.NewPCG(seed, 11))
 		p, e := randomEven(r, 1+r.IntN(4), 1+r.IntN(3), 3)

@@ -69,7 +69,7 @@ func TestClaimTurnLookupsAgreeWithTheFullClaimOrder(t *testing.T) {
 	assert.Equal(t, -1, p.TurnWithin(key("t", 7), id("m0"), 5), "it is not free")
 }
 
-func TestClaimOrderIsManualThenAssignedWithUnfitLast(t *testing.T) {
+func TestManualClaimantHasTheFirstClaimTurnAndAnUnfitMemberTheLast(t *testing.T) {
 	g := newGroup()
 	in := topics(1, "t")
 	g.join("ordinary", "one", in)
@@ -100,7 +100,7 @@ func TestClaimOrderIsManualThenAssignedWithUnfitLast(t *testing.T) {
 	assert.Equal(t, []byte("t\x00\x00\x00\x01\x02"), keyBytes(key("t", 258)))
 }
 
-func TestSuccessorFollowsTheAssignedMoveOnlyForTheHolder(t *testing.T) {
+func TestSuccessorIsTheAssignedMemberOnlyIfTheOwnerAsks(t *testing.T) {
 	g := newGroup()
 	for _, n := range []string{"a", "b", "c", "d"} {
 		g.join(n, n, topics(8, "t"))
@@ -134,7 +134,7 @@ func TestSuccessorFollowsTheAssignedMoveOnlyForTheHolder(t *testing.T) {
 	assert.Zero(t, p.Successor(key("x", 0), id("b"), nil), "no member subscribes to this topic")
 }
 
-func TestAGreedySuccessorIsTheLastResort(t *testing.T) {
+func TestGreedyMemberIsTheSuccessorOnlyAsALastResort(t *testing.T) {
 	g := newGroup()
 	g.join("greedy", "greedy", greedy(topics(4, "t")))
 	g.join("busy", "busy", topics(4, "t", "u"))
@@ -146,7 +146,7 @@ func TestAGreedySuccessorIsTheLastResort(t *testing.T) {
 	assert.Equal(t, id("greedy"), p.Successor(key("t", 0), id("holder"), func(i lease.InstanceID) bool { return i == id("busy") }))
 }
 
-func TestGreedyListsOnlyPartitionsOfGreedySubscriptions(t *testing.T) {
+func TestGreedyClaimsCoverOnlyPartitionsOfGreedySubscriptions(t *testing.T) {
 	g := newGroup()
 	g.joinPinned("a", "a", []lease.Key{key("t", 1), key("x", 3)}, greedy(topics(3, "u")), topics(2, "s"), greedy(withMax(2, topics(4, "t"))))
 	g.join("b", "b", topics(3, "u", "t"))
@@ -164,7 +164,7 @@ func TestGreedyListsOnlyPartitionsOfGreedySubscriptions(t *testing.T) {
 	assert.Empty(t, Compute(g.World).Greedy(id("nobody")))
 }
 
-func TestFreeFindsPartitionsAfterATopicWithoutLeases(t *testing.T) {
+func TestFreePartitionsAreFoundEvenIfAnEarlierTopicHasNoLeases(t *testing.T) {
 	g := newGroup()
 	g.join("full", "full", lease.Interest{Topics: append(topics(3, "t").Topics, topics(2, "u").Topics...), Max: 1})
 	g.claim("full", key("u", 1))

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestTickReadsTheBootClockOnlyInRealTime(t *testing.T) {
+func TestClockReadsTheLinuxBootTimeExceptUnderSynctest(t *testing.T) {
 	assert.Positive(t, New().Tick().Boot)
 	synctest.Test(t, func(t *testing.T) {
 		assert.Zero(t, New().Tick().Boot)

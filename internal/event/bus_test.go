@@ -45,7 +45,7 @@ func drain(deliveries iter.Seq[Delivery[int]]) (events []int) {
 	return events
 }
 
-func TestEndStopsOneOwnersSubscriptionsAfterTheirQueuedEvents(t *testing.T) {
+func TestEndingOneOwnersSubscriptionsStillDeliversTheirQueuedEvents(t *testing.T) {
 	var bus Bus[int]
 	first, second := make(chan struct{}), make(chan struct{})
 	odd := bus.Subscribe(t.Context(), func(n int) bool { return n%2 == 1 }, first)

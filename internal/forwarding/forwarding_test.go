@@ -13,7 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/forwarding/forwardingtest"
 )
 
-func TestReadReasonRewordsAFailureForForwarders(t *testing.T) {
+func TestFailureReasonIsRewordedInTheForwardersTerms(t *testing.T) {
 	const paused = " and paused the worker with Unavailable"
 	for reason, want := range map[string]string{
 		"an error of type forward.errorStatus (500 Internal Server Error)":    "the service answered 500 Internal Server Error",
@@ -30,7 +30,7 @@ func TestReadReasonRewordsAFailureForForwarders(t *testing.T) {
 	}
 }
 
-func TestTruncatedReasonNamesNoGoTypeAndNoWrongStatus(t *testing.T) {
+func TestTruncatedFailureReasonNamesNoGoTypeAndNoWrongHTTPStatus(t *testing.T) {
 	const start = "dead-letter topic dlq is missing; "
 	reason := start + failedWith + Fault{Rejection, "422 Unprocessable Entity"}.Class()
 	for end := len(start); end <= len(reason); end++ {
@@ -41,7 +41,7 @@ func TestTruncatedReasonNamesNoGoTypeAndNoWrongStatus(t *testing.T) {
 }
 
 // The fourth release's "marshal why" looks for this text, with the space.
-func TestFaultClassKeepsItsReleasedText(t *testing.T) {
+func TestForwarderErrorKeepsTheTextThatAnOlderReleaseParses(t *testing.T) {
 	assert.Contains(t, Fault{WrongURLOrCredential, "401 Unauthorized"}.Class(), "an error of type forward.wrongURLOrCredential ")
 }
 

@@ -33,7 +33,7 @@ func TestRetryAfterDelaysOnlyItsKeyAndCountsNoAttempt(t *testing.T) {
 	})
 }
 
-func TestRetryAfterWithAnOutOfRangeDelay(t *testing.T) {
+func TestRetryAfterWaitsASecondForANonPositiveDelayAndAcceptsAHugeOne(t *testing.T) {
 	for delay, calls := range map[time.Duration]int64{0: 11, -time.Hour: 11, 1<<63 - 1: 1} {
 		synctest.Test(t, func(t *testing.T) {
 			h := startHost(t, Config[message]{Handler: func(context.Context, *message) error { return Delay(errDeclined, delay, false) }})

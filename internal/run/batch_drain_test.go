@@ -56,7 +56,7 @@ func TestDeadLettersOfABatchAreHandledConcurrently(t *testing.T) {
 	})
 }
 
-func TestQueuedOnDeadLetterCallNeedsItsClaimAndTheLease(t *testing.T) {
+func TestQueuedOnDeadLetterCallStartsOnlyWithItsClaimAndAValidLease(t *testing.T) {
 	for name, c := range map[string]struct {
 		interrupt     func(*batchHost)
 		before, after int64 // calls of OnDeadLetter before and after the lease is renewed

@@ -195,7 +195,7 @@ func TestBatchErrorsRetryTheirMessagesTogetherAndCountAttempts(t *testing.T) {
 	})
 }
 
-func TestBatchErrorsCountNoAttemptBehindAFailedMessageOfTheKey(t *testing.T) {
+func TestBatchErrorsCountAnAttemptOnlyForTheFirstFailedMessageOfAKey(t *testing.T) {
 	for _, maxOutage := range []time.Duration{0, time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			config := withOptions(Options{MaxAttempts: 3, MaxOutage: maxOutage})
@@ -212,7 +212,7 @@ func TestBatchErrorsCountNoAttemptBehindAFailedMessageOfTheKey(t *testing.T) {
 	}
 }
 
-func TestBatchErrorsApplyPermanentBehindAFailedMessageOfTheKey(t *testing.T) {
+func TestBatchErrorsHonourPermanentEvenIfTheKeyHasAnEarlierFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{}, failingEach(func(ctx context.Context, offset int64) error {
 			if offset == 1 {
@@ -230,7 +230,7 @@ func TestBatchErrorsApplyPermanentBehindAFailedMessageOfTheKey(t *testing.T) {
 	})
 }
 
-func TestBatchErrorsApplyRetryAfterBehindAFailedMessageOfTheKey(t *testing.T) {
+func TestBatchErrorsHonourRetryAfterEvenIfTheKeyHasAnEarlierFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		h := startBatches(t, batchSetup{Config: withOptions(Options{MaxAttempts: 1}), BatchConfig: limits{Size: 3}}, failingEach(func(_ context.Context, offset int64) error {
@@ -299,7 +299,7 @@ func TestAFewBatchesThatNeedNoDependencyDoNotEndAnOutage(t *testing.T) {
 	}
 }
 
-func TestMessagesBehindAFailedOneDoNotProveTheEndOfAnOutage(t *testing.T) {
+func TestLaterMessagesOfAFailedKeyDoNotCountAsSuccessesInAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		back := time.Now().Add(time.Minute)
 		setup := batchSetup{Config: withOptions(Options{MaxAttempts: 2, MaxOutage: time.Hour})}
@@ -474,7 +474,7 @@ type brokenError struct{ cause error }
 func (e *brokenError) Error() string { return e.cause.Error() }
 func (e *brokenError) Unwrap() error { return e.cause }
 
-func TestClassifyBatchHandlerResult(t *testing.T) {
+func TestBatchHandlerErrorAppliesPerMessageOnlyIfItIsAValidBatchErrors(t *testing.T) {
 	a, b := new(message), new(message)
 	one := failures{b: errDeclined}
 	wrap := func(err error) error { return fmt.Errorf("insert: %w", err) }
@@ -532,7 +532,7 @@ func TestBatchSplitDividesAKeyOnlyIfThereIsNoOtherKey(t *testing.T) {
 	}
 }
 
-func TestBatchBackupRestoresEveryFieldOfAMessage(t *testing.T) {
+func TestMessageIsRestoredWithEveryFieldFromTheBackupOfItsBatch(t *testing.T) {
 	h := newHost(t, Config[message]{})
 	records := []record{
 		{Key: []byte("k"), Value: []byte{}, Timestamp: time.UnixMilli(5), Headers: []*sarama.RecordHeader{{Key: []byte("h")}, {Key: []byte{}, Value: []byte("v")}}},

@@ -168,7 +168,7 @@ func TestMessageThatReachesMaxCrashesGoesToOnDeadLetter(t *testing.T) {
 	})
 }
 
-func TestCrashSuspectCanBeSkippedWhileItsRecordIsPending(t *testing.T) {
+func TestCrashSuspectCanBeSkippedWhileItsCrashReportIsBeingWritten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := groupWithSuspects()
 		var calls atomic.Int64

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestCrashSearchOutlastsARetryThatHoldsAMessageBack(t *testing.T) {
+func TestCrashSuspectSearchContinuesWhileAMessageWaitsBehindARetry(t *testing.T) {
 	for _, firstCall := range []time.Duration{0, 15 * time.Second} {
 		synctest.Test(t, func(t *testing.T) {
 			g := groupWithSuspects()
@@ -40,7 +40,7 @@ func TestCrashSearchOutlastsARetryThatHoldsAMessageBack(t *testing.T) {
 	}
 }
 
-func TestLaterRetriesDoNotProlongTheCrashSearch(t *testing.T) {
+func TestLaterRetriesDoNotProlongTheCrashSuspectSearch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := groupWithSuspects()
 		h := g.start(t, Config[message]{Options: Options{MaxCrashes: 2}, Handler: func(ctx context.Context, _ *message) error {

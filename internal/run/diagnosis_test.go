@@ -123,7 +123,7 @@ func TestHotKeyIsReportedOnlyWhileConcurrencyIsUnused(t *testing.T) {
 	}
 }
 
-func TestHistogramBuckets(t *testing.T) {
+func TestHistogramBucketIncludesItsUpperLimit(t *testing.T) {
 	var h Histogram
 	for _, d := range []time.Duration{-1, 0, BucketLimit(0), BucketLimit(0) + 1, BucketLimit(3), BucketLimit(3) + 1} {
 		h.add(d)
@@ -145,7 +145,7 @@ func TestDeadLettersAreReportedBeforeTheirTransactionEnds(t *testing.T) {
 	})
 }
 
-func TestAMessageIsNotBlamedForItsBatch(t *testing.T) {
+func TestFailedBatchIsReportedAsABatchAndNotAsOneBadMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{}, func(ctx context.Context, _ []*message) error {
 			select {
@@ -168,7 +168,7 @@ func TestAMessageIsNotBlamedForItsBatch(t *testing.T) {
 func TestLongWaitForABatchToFillIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{BatchConfig: limits{Wait: time.Hour}}, succeed)
-		h.produce(0, 20, 1) // not a hot key
+		h.produce(0, 20, 1) // 20 messages with one key, which must not be reported as a hot key
 		pass(time.Minute)
 		require.Len(t, h.findings(), 1)
 		assert.Equal(t, extension.CauseGathering, h.findings()[0].Cause)
@@ -209,7 +209,7 @@ func TestAFullCheckpointDoesNotHideAHungCall(t *testing.T) {
 	})
 }
 
-func TestARetryMentionsRecentDeadLettersWithItsError(t *testing.T) {
+func TestReportOfARetryMentionsRecentDeadLettersWithTheSameError(t *testing.T) {
 	for last, want := range map[string]int{"status 400": 20, "status 503": 0} {
 		inBothModes(t, func(t *testing.T, s emitSetup) {
 			s.MaxOutage, s.Size = time.Hour, 1

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestOneFailureDoesNotHideAnotherInTheLog(t *testing.T) {
+func TestEachKindOfHandlerErrorIsLoggedOnceUpToALimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startHost(t, Config[message]{Handler: func(_ context.Context, m *message) error {
 			switch {

@@ -62,7 +62,7 @@ func (m cpuModel) run(concurrency int) (longest time.Duration, handled int) {
 	return longest, handled
 }
 
-func TestCPUGovernorKeepsTheCPUBusyAndTheRunQueueShort(t *testing.T) {
+func TestLimitOnComputingHandlersKeepsTheCPUBusyAndItsQueueShort(t *testing.T) {
 	for _, m := range []cpuModel{{slices: 5}, {slices: 100}, {wait: 10 * time.Millisecond, slices: 5}, {wait: 30 * time.Millisecond, slices: 1}} {
 		longest, handled := m.run(1000)
 		assert.Less(t, longest, 1500*time.Millisecond, "%+v", m)
@@ -70,7 +70,7 @@ func TestCPUGovernorKeepsTheCPUBusyAndTheRunQueueShort(t *testing.T) {
 	}
 }
 
-func TestCPUGovernorLetsIOBoundHandlersRunBesideABusyApplication(t *testing.T) {
+func TestLimitOnComputingHandlersLetsIOBoundOnesRunInABusyProcess(t *testing.T) {
 	_, handled := cpuModel{wait: time.Second, foreign: 20}.run(100)
 	assert.Greater(t, handled, 3000, "about 5,000 are possible, and the governor's minimum alone allows 200")
 }

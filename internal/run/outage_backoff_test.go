@@ -136,7 +136,7 @@ func TestAFailingMessageFollowsItsBackoffAmongSlowCalls(t *testing.T) {
 	}
 }
 
-func TestAFailingMessageIsGivenUpAmongCallsThatOutlastRetryBackoffMax(t *testing.T) {
+func TestBadMessageBecomesADeadLetterEvenIfCallsOutlastRetryBackoffMax(t *testing.T) {
 	for _, batches := range []bool{false, true} {
 		s := trickle{
 			batches: batches, every: time.Second, until: 2 * time.Minute, success: 20 * time.Second,

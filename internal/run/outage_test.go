@@ -18,9 +18,9 @@ import (
 type scenario struct {
 	keys     int64                                       // the number of keys; 0 gives each message its own
 	backlog  int                                         // messages at the start
-	each     int                                         // then this many messages arrive
-	every    time.Duration                               // at this interval
-	until    time.Duration                               // up to this time
+	each     int                                         // how many messages arrive at each interval after the start
+	every    time.Duration                               // the interval between arrivals
+	until    time.Duration                               // when messages stop arriving
 	result   func(offset int64, now time.Duration) error // the handler's result
 	failures time.Duration                               // how long a failing call takes, if not 5 ms
 	forever  bool                                        // there is no MaxAttempts

@@ -14,7 +14,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/run/output"
 )
 
-func TestOutputsThatWaitForAnEarlierMessageDoNotKeepItFromRunning(t *testing.T) {
+func TestOutputsThatFillMemoryDoNotBlockTheEarlierMessageTheyWaitFor(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		const limit, each, messages = 1 << 20, 64 << 10, 40
 		var recovered atomic.Bool
@@ -57,7 +57,7 @@ func TestRefusedOutputIsNotRetriedDuringADrain(t *testing.T) {
 	})
 }
 
-func TestCancelledBatchCommitsNoMessageBehindLostOutputs(t *testing.T) {
+func TestCancelledBatchCommitsNoLaterMessageOfAKeyWithUnwrittenOutputs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startEmitting(t, emitSetup{batches: true}, func(h *emitHost, ctx context.Context, m *message) error {
 			if <-ctx.Done(); m.Offset > 0 {

@@ -400,7 +400,7 @@ func TestLargeOutputsStopNewCallsAtMaxBufferedBytes(t *testing.T) {
 	})
 }
 
-func TestTransactionsFinishEveryMessageAndWriteTheDeadLetters(t *testing.T) {
+func TestExactlyOnceCommitsAllMessagesAndDeadLettersThroughTransactions(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		s.transactions, s.MaxInFlight = true, 3
 		h := startEmitting(t, s, func(h *emitHost, ctx context.Context, m *message) error {
@@ -429,7 +429,7 @@ func TestTransactionsFinishEveryMessageAndWriteTheDeadLetters(t *testing.T) {
 	})
 }
 
-func TestPartitionFullBeforeItsFirstCallReturnsCommitsUrgently(t *testing.T) {
+func TestTransactionIsUrgentIfMaxInFlightIsReachedBeforeAnyCallReturns(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		s.transactions, s.MaxInFlight = true, 3
 		release := make(chan struct{})
@@ -451,7 +451,7 @@ func TestPartitionFullBeforeItsFirstCallReturnsCommitsUrgently(t *testing.T) {
 	})
 }
 
-func TestFullPartitionCommitsUrgentlyEvenIfAnotherHasOutputsReady(t *testing.T) {
+func TestTransactionIsUrgentAtMaxInFlightEvenIfAnotherPartitionHasOutputs(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		s.transactions, s.MaxInFlight, s.partitions = true, 3, 2
 		release := make(chan struct{})
@@ -495,7 +495,7 @@ func TestWritingBundledOutputsCommitsAllTheirMessages(t *testing.T) {
 	})
 }
 
-// The limit is as small as one partition's share in a worker with many partitions.
+// The memory limit is as small as one partition's share in a worker with many partitions.
 func TestBundledOutputsStayWithinASmallShareOfMaxBufferedBytes(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		const messages, limit = 10, 16 << 10
@@ -508,7 +508,7 @@ func TestBundledOutputsStayWithinASmallShareOfMaxBufferedBytes(t *testing.T) {
 	})
 }
 
-func TestRetainedCallAndEmittedOutputsAreSeparateFromLaterCalls(t *testing.T) {
+func TestReturnedCallCannotEmitAndLaterCallsDoNotOverwriteItsOutputs(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		var first member
 		var kept []output.Output
@@ -550,7 +550,7 @@ func TestOnDeadLetterCanEmit(t *testing.T) {
 	})
 }
 
-func TestAReplayedMessageGetsItsOutcomeAfterItsOutputs(t *testing.T) {
+func TestReplayedMessageCountsAsHandledOnlyAfterItsOutputsAreWritten(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		h := startEmitting(t, s, emitOffset)
 		h.rereadWith(1, 10)

@@ -65,7 +65,7 @@ func TestPostponeDelaysOnlyItsKeyAndIsNoFailure(t *testing.T) {
 	}
 }
 
-func TestPostponeWithAnOutOfRangeDelay(t *testing.T) {
+func TestPostponeWaitsASecondForATinyOrNegativeDelayAndAcceptsAHugeOne(t *testing.T) {
 	for _, delay := range []time.Duration{0, 1, -time.Hour, math.MinInt64, math.MaxInt64} {
 		inBothModes(t, func(t *testing.T, s emitSetup) {
 			h := startEmitting(t, s, func(*emitHost, context.Context, *message) error { return Postpone(delay) })
@@ -343,7 +343,7 @@ func TestSteadyPostponementIsReportedWithoutAGap(t *testing.T) {
 	})
 }
 
-func TestOnlyAShortPostponeProlongsTheCrashSearch(t *testing.T) {
+func TestOnlyAShortPostponeProlongsTheCrashSuspectSearch(t *testing.T) {
 	for delay, want := range map[time.Duration]bool{30 * time.Second: true, time.Hour: false} {
 		synctest.Test(t, func(t *testing.T) {
 			h := startHost(t, Config[message]{Handler: func(context.Context, *message) error { return Postpone(delay) }})

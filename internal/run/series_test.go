@@ -41,7 +41,7 @@ func (h *batchHost) series() int {
 	return h.runner.pool.series
 }
 
-func TestFastPathStopsOnLeaseExpiryPauseLostClaimOrShutdown(t *testing.T) {
+func TestQuickHandlerStopsOnLeaseExpiryPauseLostClaimOrShutdown(t *testing.T) {
 	for name, change := range map[string]func(*emitHost){
 		"lease":      func(h *emitHost) { h.deadline.Store(0) },
 		"pause":      func(h *emitHost) { h.claims[0].gateClosed.Store(true) },
@@ -71,7 +71,7 @@ func TestFastPathStopsOnLeaseExpiryPauseLostClaimOrShutdown(t *testing.T) {
 	}
 }
 
-func TestFastPathObeysANewRateLimit(t *testing.T) {
+func TestQuickHandlerObeysANewRateLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startEmitting(t, emitSetup{}, func(h *emitHost, _ context.Context, m *message) error {
 			if m.Offset == 50 {
@@ -86,7 +86,7 @@ func TestFastPathObeysANewRateLimit(t *testing.T) {
 	})
 }
 
-func TestUnavailableStopsTheFastPathOfOtherPartitions(t *testing.T) {
+func TestUnavailableStopsTheQuickHandlerCallsOfOtherPartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls atomic.Int64
 		down := make(chan struct{})
@@ -111,7 +111,7 @@ func TestUnavailableStopsTheFastPathOfOtherPartitions(t *testing.T) {
 	})
 }
 
-func TestBlockedCallOnTheFastPathHoldsBackOnlyItsKey(t *testing.T) {
+func TestBlockedCallOfAQuickHandlerHoldsBackOnlyItsKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startEmitting(t, emitSetup{}, func(h *emitHost, ctx context.Context, m *message) error {
 			if m.Offset == 305 {
@@ -207,7 +207,7 @@ type slowHost struct{ Host[message] }
 
 func (slowHost) Touch() { time.Sleep(5 * time.Microsecond) }
 
-func TestTheRunnersOwnTimeDoesNotMakeCallsLookSlow(t *testing.T) {
+func TestHandlerTimeExcludesTheOverheadOfRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startEmitting(t, emitSetup{batchSetup: batchSetup{Config: Config[message]{Options: Options{Concurrency: 1}}}},
 			func(*emitHost, context.Context, *message) error { return nil })
@@ -219,7 +219,7 @@ func TestTheRunnersOwnTimeDoesNotMakeCallsLookSlow(t *testing.T) {
 	})
 }
 
-func TestPartitionsTakeTurnsOnTheFastPath(t *testing.T) {
+func TestPartitionsTakeTurnsWithAQuickHandler(t *testing.T) {
 	for _, interrupted := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			var last int32
@@ -249,7 +249,7 @@ func TestPartitionsTakeTurnsOnTheFastPath(t *testing.T) {
 	}
 }
 
-func TestFastPathStopsWhenOutputsReachTheMemoryLimit(t *testing.T) {
+func TestQuickHandlerStopsWhenOutputsReachTheMemoryLimit(t *testing.T) {
 	for _, size := range []int{100, 100_000} {
 		synctest.Test(t, func(t *testing.T) {
 			const limit = 256 << 10
@@ -267,7 +267,7 @@ func TestFastPathStopsWhenOutputsReachTheMemoryLimit(t *testing.T) {
 
 // Each round picks random limits for a worker, and interrupts its fast path with failures, slow calls
 // and calls of Stats.
-func TestFastPathKeepsKeyOrderUnderRandomFailures(t *testing.T) {
+func TestQuickHandlerKeepsKeyOrderUnderRandomFailures(t *testing.T) {
 	for seed := range rounds.Count(150, 6) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { synctest.Test(t, func(t *testing.T) { runRandomSeries(t, seed) }) })
 	}

@@ -54,7 +54,7 @@ func takesASecondWith(t *testing.T, company turns.Company, noted *atomic.Int64) 
 	}
 }
 
-func TestSteererLimitsApplyToThisWorkerAndNotTheGroup(t *testing.T) {
+func TestForwardersAdaptiveLimitsApplyPerWorkerAndNotPerGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, s := startSteered(t, takesASecondWith(t, turns.Any, new(atomic.Int64)))
 		h.partitions.Store(100)
@@ -73,7 +73,7 @@ func TestSteererLimitsApplyToThisWorkerAndNotTheGroup(t *testing.T) {
 }
 
 // With a Steerer, the handler can isolate a retry, so that it runs alone or beside only a few others of its kind.
-func TestIsolatedRetriesWaitWithoutOccupyingACall(t *testing.T) {
+func TestRetriesThatWaitToRunInIsolationDoNotCountAsRunningCalls(t *testing.T) {
 	for company, want := range map[turns.Company][]int{turns.Few: {4, 2, 0}, turns.Alone: {2, 1, 1, 1, 1, 0}} {
 		synctest.Test(t, func(t *testing.T) {
 			h, _ := startSteered(t, takesASecondWith(t, company, new(atomic.Int64)))
@@ -107,7 +107,7 @@ func TestIsolatedRetryDoesNotStartWithoutTheLeaseOrAfterASkip(t *testing.T) {
 	})
 }
 
-func TestSteererProbesOvertakeOlderMessagesAndNeedTheLease(t *testing.T) {
+func TestForwardersProbeCallsOvertakeOlderMessagesAndNeedAValidLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		probed := make(chan int64, 1000)
 		h, s := startSteered(t, func(ctx context.Context, m *message) error {

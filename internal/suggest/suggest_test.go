@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestNearest(t *testing.T) {
+func TestMisspelledNameGetsTheNearestKnownNamesSuggested(t *testing.T) {
 	known := []string{"billing", "billing", "shipping", "eu-payments-prod", "audit"}
 	for name, want := range map[string][]string{
 		"biling":   {"billing"},
@@ -19,7 +19,7 @@ func TestNearest(t *testing.T) {
 	}
 }
 
-func TestHint(t *testing.T) {
+func TestDidYouMeanHintQuotesItsSuggestions(t *testing.T) {
 	assert.Empty(t, Hint("a", nil))
 	assert.Equal(t, `; did you mean "w\x1b" or "w1"?`, Hint("w", []string{"w1", "w\x1b"}))
 }

@@ -11,7 +11,7 @@ import (
 
 func TestMain(m *testing.M) { testutil.VerifyNoLeaks(m) }
 
-func TestFaultOnAllClientsDoesNotAffectBrokerHelpers(t *testing.T) {
+func TestFaultInjectedForAllClientsSparesTheTestBrokersOwnHelpers(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		b := NewBroker(t, testutil.WithTopic("t", 1))
 		b.Faults().Add(testutil.Fault{Client: "*", Do: testutil.Freeze})

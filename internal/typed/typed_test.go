@@ -6,13 +6,13 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestTrim(t *testing.T) {
+func TestTrimRemovesSpacesAndInvisibleCharactersAroundText(t *testing.T) {
 	for _, text := range []string{"a b", " a b\t", "a b\r\n", "\ufeffa b", "a b\u00a0", "a b\u200b"} {
 		assert.Equal(t, "a b", Trim(text), "%q", text)
 	}
 }
 
-func TestUnquote(t *testing.T) {
+func TestUnquoteRemovesOnlyOneMatchingPairOfQuotes(t *testing.T) {
 	for _, text := range []string{`"a b"`, "'a b'", "`a b`", "“a b”", "‘a b’", "„a b“"} {
 		inner, ok := Unquote(text)
 		assert.True(t, ok, text)
@@ -25,7 +25,7 @@ func TestUnquote(t *testing.T) {
 	}
 }
 
-func TestUnexpanded(t *testing.T) {
+func TestUnexpandedShellAndTemplateVariablesAreDetected(t *testing.T) {
 	for text, want := range map[string]string{
 		"$(GROUP)": "$(GROUP)", "billing-${env}": "${env}", "${GROUP:-a}": "${GROUP:-a}", "Bearer $TOKEN": "$TOKEN",
 		"$HOST:9092": "$HOST", "%GROUP%": "%GROUP%", "$env:GROUP": "$env:GROUP", "{{ .Values.group }}": "{{ .Values.group }}",
@@ -37,7 +37,7 @@ func TestUnexpanded(t *testing.T) {
 	}
 }
 
-func TestCutComment(t *testing.T) {
+func TestCutCommentRemovesOnlyAHashThatStartsAWord(t *testing.T) {
 	for text, want := range map[string]string{"a:1 # staging": "a:1", "a:1\t#staging": "a:1", "# none": "", "a#b": "a#b"} {
 		value, cut := CutComment(text)
 		assert.Equal(t, want, value)
@@ -45,7 +45,7 @@ func TestCutComment(t *testing.T) {
 	}
 }
 
-func TestSplit(t *testing.T) {
+func TestSplitAcceptsCommonSeparatorsQuotesAndBracketsInAList(t *testing.T) {
 	for _, list := range []string{"a:1,b:2", " a:1, b:2,\n", "a:1;b:2", "a:1\r\nb:2", `"a:1,b:2"`, `"a:1","b:2"`, `["a:1", "b:2"]`, "[a:1,b:2]"} {
 		assert.Equal(t, []string{"a:1", "b:2"}, Split(list), "%q", list)
 	}

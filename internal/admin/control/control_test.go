@@ -139,7 +139,7 @@ func TestCommandCheckFailsIfTheOwnerIsTooOld(t *testing.T) {
 	assert.Zero(t, g.seq[operator], "nothing was written")
 }
 
-func TestJoiningDoesNotWaitForAMissingACL(t *testing.T) {
+func TestCommandFailsAtOnceIfItLacksTheACLToJoinTheGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, began := newGroup(false), time.Now()
 		g.joinError = kafka.ErrTopicAuthorization

@@ -159,8 +159,8 @@ func TestDeadLetterDiscardedWhileItsReplayRequestIsLostCountsAsSkipped(t *testin
 	assert.Equal(t, []extension.ReplayOutcome{extension.ReplayHandled, extension.ReplaySkipped}, r.Progress.Outcomes)
 }
 
-// The request finishes, and the group forgets it, before the command has seen its results.
-func TestForgottenReplayRequestCountsAsHandledDespiteAnEarlierDiscard(t *testing.T) {
+// The replay request finishes, and the group forgets it, before the replay command has seen its results.
+func TestReplayCountsAsHandledIfItsRequestExpiresDespiteAnEarlierDiscard(t *testing.T) {
 	g := newReplayGroup(t)
 	r := g.command(1)
 	g.discard(7)

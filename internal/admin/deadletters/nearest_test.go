@@ -34,7 +34,7 @@ func nearestTo(f Filter, letters []Waiting) *Nearest {
 	return n
 }
 
-func TestNearestSuggestsASimilarFilterThatMatches(t *testing.T) {
+func TestFilterThatMatchesNoDeadLetterGetsASimilarOneSuggested(t *testing.T) {
 	letters := sampleDeadLetters()
 	for _, c := range []struct{ given, want Filter }{
 		{Filter{Error: "vat"}, Filter{Error: "VAT"}},
@@ -61,7 +61,7 @@ func TestNearestSuggestsASimilarFilterThatMatches(t *testing.T) {
 	}
 }
 
-func TestNearestHasBoundedMemory(t *testing.T) {
+func TestSuggestingADeadLetterFilterUsesBoundedMemory(t *testing.T) {
 	n := NewNearest(Filter{Key: []byte("k"), Error: "nothing like it"})
 	for i := range 3 * maxCandidates {
 		text := strings.Map(func(r rune) rune { return r - '0' + 'a' }, fmt.Sprintf("%04d", i))

@@ -121,7 +121,7 @@ func TestDeadLetterIsSupersededByALaterHandledMessageWithItsKey(t *testing.T) {
 	assert.Equal(t, 2, plan.Request(true).Omitted, "a recorded request cannot be left out")
 }
 
-func TestReplayPlanFindsMessagesThatAreGoneOrDiffer(t *testing.T) {
+func TestReplayDetectsSourceMessagesThatAreGoneOrDifferFromTheDeadLetter(t *testing.T) {
 	p := newPlanTest(t)
 	p.produce("deleted", "x")
 	p.produce("k", "x")
@@ -146,7 +146,7 @@ func TestReplayPlanFindsMessagesThatAreGoneOrDiffer(t *testing.T) {
 }
 
 // A dead letter's Gap is the number of offsets directly before it that hold no dead letter of the group.
-func TestReplayPlanIsBoundedAndItsGapsHoldNoDeadLetterOfTheGroup(t *testing.T) {
+func TestReplayPlanObeysItsLimitAndCountsOtherGroupsDeadLettersAsGaps(t *testing.T) {
 	p := newPlanTest(t)
 	foreign := func() {
 		p.writeDeadLetter(&sarama.ConsumerMessage{Topic: "t"}, deadletter.Failure{Group: "h", Error: "x"})

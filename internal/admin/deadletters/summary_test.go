@@ -14,7 +14,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 )
 
-func TestSummaryMasksOnlyTheErrorPartsThatVaryWidely(t *testing.T) {
+func TestDeadLetterSummaryMasksOnlyThePartsOfErrorsThatVaryWidely(t *testing.T) {
 	var s Summary
 	var texts []string
 	for i := range 20 {
@@ -49,7 +49,7 @@ func TestSummaryMasksOnlyTheErrorPartsThatVaryWidely(t *testing.T) {
 	assert.Equal(t, 20, other.Count)
 }
 
-func TestSummaryKeepsDifferentHTTPErrorBodiesApart(t *testing.T) {
+func TestDeadLetterSummaryKeepsDifferentHTTPErrorBodiesApart(t *testing.T) {
 	const start = "the service returned 422 Unprocessable Entity: "
 	for bodies, want := range map[[2]string][2]string{
 		{`order %d: column "vat" does not exist`, "unexpected end of input at %d"}: {`order *: column "vat" does not exist`, "unexpected end of input at *"},
@@ -78,7 +78,7 @@ func TestSummaryKeepsDifferentHTTPErrorBodiesApart(t *testing.T) {
 	}
 }
 
-func TestSummaryIsBoundedAndCountsEverything(t *testing.T) {
+func TestDeadLetterSummaryHasABoundedSizeButCountsEveryDeadLetter(t *testing.T) {
 	var s Summary
 	const n = 3 * maxShapes
 	s.Add("a \x00", time.Time{}, deadletter.Origin{}) // looks like the next error once its number is masked

@@ -11,7 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-func TestCrashLoopDiagnosis(t *testing.T) {
+func TestCrashLoopIsDiagnosedOnlyAfterRepeatedRecentCrashes(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	at := now.UnixMilli()
 	for name, c := range map[string]struct {

@@ -81,7 +81,7 @@ func TestTotalLagIsUnknownIfAPartitionsOffsetIsUnknown(t *testing.T) {
 	}
 }
 
-func TestFlagIsQuotedForAShell(t *testing.T) {
+func TestFlagOfASuggestedCommandIsQuotedForAShell(t *testing.T) {
 	assert.Equal(t, " -group=-n", Flag("group", "-n"))
 	if _, err := exec.LookPath("bash"); err != nil {
 		t.Skip("bash is not installed")
@@ -95,7 +95,7 @@ func TestFlagIsQuotedForAShell(t *testing.T) {
 	}
 }
 
-func TestPassedBackPartitionIsAlsoReportedAsBehind(t *testing.T) {
+func TestPartitionPassedBackToItsOwnerIsAlsoReportedAsBehind(t *testing.T) {
 	s := &groupBuilder{Partition: Partition{Key: first, Next: 5, End: 100}, w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0), level: extension.Level}
 	reporting("passed_back", "")(s)
 	var codes []string

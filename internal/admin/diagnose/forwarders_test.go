@@ -159,7 +159,7 @@ func forwarderSituations() []func(*groupBuilder) {
 	}
 }
 
-func TestProblemsOfForwardersUseNoLibraryTerms(t *testing.T) {
+func TestDiagnosisOfAForwarderUsesNoTermsOfTheGoLibrary(t *testing.T) {
 	situations := forwarderSituations()
 	for _, c := range forwarderConditions() {
 		for _, keys := range [][]lease.Key{{first}, {first, second}} {
@@ -181,7 +181,7 @@ func TestProblemsOfForwardersUseNoLibraryTerms(t *testing.T) {
 	assert.Empty(t, forwardingtest.LibraryWords(diagnosis))
 	assert.NotRegexp(t, `(?m)\. $`, diagnosis, "a problem without advice")
 
-	// A new problem code needs a situation above, or a place in this list.
+	// A new problem code needs a case in forwarderConditions or forwarderSituations, or a place in this list.
 	needsLibraryWorker := []string{
 		"batching", "paused_locally", "owner_parked", "maximum_claims", "released_after_stall", "set_split", "mixed_claims",
 		"pause_ignored", "drain_ignored", "notice",

@@ -13,7 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-func TestOutputFailuresAreMergedByTopicOrBlamedOnAMessage(t *testing.T) {
+func TestOutputFailuresAreReportedOncePerTopicUnlessAMessageIsAtFault(t *testing.T) {
 	const (
 		missing  = "the topic of an output is missing; create it or correct the handler"
 		large    = "an output is too large; raise max.message.bytes of its topic"

@@ -13,7 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-func TestDiagnosisDependsOnTheCauseOfACondition(t *testing.T) {
+func TestDiagnosisDependsOnTheCauseThatTheOwnerReports(t *testing.T) {
 	outage := Condition{Kind: "retrying", Cause: extension.CauseOutage, Failing: 1}
 	hung := Condition{Kind: "stalled", Cause: extension.CauseOutage}
 	like := Condition{Kind: "retrying", Cause: extension.CauseUnproven, Failing: 1, Reason: "why", Letters: 7}
@@ -65,7 +65,7 @@ func TestDiagnosisDependsOnTheCauseOfACondition(t *testing.T) {
 	}
 }
 
-func TestUnchangedOffsetWithoutAReportedConditionIsBehindOrStuck(t *testing.T) {
+func TestIdleOffsetIsDiagnosedAsBehindOrStuckIfTheOwnerReportsNoCause(t *testing.T) {
 	for _, c := range []struct {
 		level          uint8
 		age, unchanged time.Duration

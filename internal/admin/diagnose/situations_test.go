@@ -63,8 +63,8 @@ func waiting(cause extension.Cause, d extension.Detail, reason string) extension
 	return extension.Condition{Kind: extension.ConditionThrottled, Cause: cause, Detail: d, Reason: reason}
 }
 
-// situation is a state of a group, with the problems that an operator must see for it. They cover the
-// members, the first partition and, if it has a condition, the second.
+// situation is a state of a group, with the problems that an operator must see for it. Those problems
+// cover the members, the first partition, and the second partition if it has a condition.
 type situation struct {
 	name  string
 	build func(*groupBuilder)
@@ -439,7 +439,7 @@ func situations() []situation {
 	}
 }
 
-func TestDiagnosisOfEachSituation(t *testing.T) {
+func TestEachGroupStateGetsTheExpectedProblemsAndAdvice(t *testing.T) {
 	for _, c := range situations() {
 		t.Run(c.name, func(t *testing.T) {
 			s := &groupBuilder{Partition: Partition{Key: first, Next: 5, End: 100}, w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0), level: extension.Level}
@@ -461,7 +461,7 @@ func TestDiagnosisOfEachSituation(t *testing.T) {
 func TestEveryProblemCodeIsTestedAndDocumented(t *testing.T) {
 	var codes []string
 	for kind := extension.ConditionKind(1); kind.String() != ""; kind++ {
-		if kind != extension.ConditionThrottled { // its causes have codes of their own
+		if kind != extension.ConditionThrottled { // each cause of throttling has a problem code of its own
 			codes = append(codes, kind.String())
 		}
 	}

@@ -27,7 +27,7 @@ func TestCacheIsDroppedIfTheCoordinationTopicIsTruncatedOrReplaced(t *testing.T)
 	}
 }
 
-func TestACacheIsBounded(t *testing.T) {
+func TestInspectorCacheHoldsABoundedNumberOfGroupsAndOffsetRanges(t *testing.T) {
 	c, h := new(Inspector).cacheOf(0, logID{}, 0, 0), holes{}
 	for i := range int64(maxCached + 10) {
 		c.keep(&group{name: fmt.Sprint(i)})

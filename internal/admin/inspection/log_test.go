@@ -24,7 +24,7 @@ func newLog(t *testing.T) (*testenv.Broker, Log) {
 	}}
 }
 
-func TestAuditAnalyzesRecordsOnlyIfItHasTheStartOfTheHistory(t *testing.T) {
+func TestAuditAnalyzesRecordsOnlyIfTheGroupsFirstRecordIsRetained(t *testing.T) {
 	t.Parallel()
 	b, log := newLog(t)
 	m := b.NewFakeMember(1)
@@ -45,7 +45,7 @@ func TestAuditAnalyzesRecordsOnlyIfItHasTheStartOfTheHistory(t *testing.T) {
 	assert.Equal(t, map[string]bool{"claim": false, "heartbeat": false}, replayed(testenv.Group, 9))
 }
 
-func TestCoordinationTopicWithForeignRecordsIsNotExpanded(t *testing.T) {
+func TestCoordinationTopicGetsNoMorePartitionsIfOtherProgramsWroteToIt(t *testing.T) {
 	t.Parallel()
 	b, log := newLog(t)
 	check := func() error { return CheckExpandable(testenv.Within(t, testenv.Patience), 2, log.NewReader) }

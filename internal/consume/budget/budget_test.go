@@ -99,13 +99,13 @@ func TestFetchSizeGrowsIfThePartitionWaitsForFetches(t *testing.T) {
 	}
 }
 
-func TestFetchThatCannotFitReservesTheFreeMemory(t *testing.T) {
+func TestFetchLargerThanTheFreeMemoryReservesAllThatIsFree(t *testing.T) {
 	line := fetchCandidates(behind(10_000, 50))
 	new(Budget).Plan(Limits{Memory: 64 * mib, Response: 8 * mib, Partitions: 1}, Usage{HeldPeak: 32 * mib}, Request{}, line, start)
 	assert.InEpsilon(t, 16*mib, line[0].Reserved, 0.05)
 }
 
-func TestUnevenBatchesAreFetchedOneByOneUnlessThatCostsTime(t *testing.T) {
+func TestBatchesOfUnevenSizeAreFetchedSinglyUnlessThatIsTooSlow(t *testing.T) {
 	a := behind(200_000, 1)
 	a.Sizes.Saw(Batches{Smallest: 200_000, Largest: 200_000, Cut: 50_000})
 	assert.InDelta(t, 50_000, defaults.wholeBatches(a, defaults.usual(1)), 10_000)
@@ -200,7 +200,7 @@ func TestStalledPartitionIsFetchedLastUntilItFinishesAMessage(t *testing.T) {
 	assert.Same(t, stalled, first(Progress{Taken: 6, Unfinished: 5}))
 }
 
-func TestFetchOrderHoldsAcrossBrokersUnlessOneIsDown(t *testing.T) {
+func TestPartitionsGetMemoryInTurnAcrossBrokersUnlessABrokerIsDown(t *testing.T) {
 	var b Budget
 	earlier, later := slow(), slow()
 	later.Topic = earlier.Topic
@@ -225,7 +225,7 @@ func TestFetchReservesOnlyItsBrokersShareOfTheMemory(t *testing.T) {
 	}
 }
 
-func TestOnlyUndemandingPartitionsFetchWhileTheMainMemoryIsFull(t *testing.T) {
+func TestOnlyPartitionsThatNeedLittleMemoryFetchWhileMemoryIsFull(t *testing.T) {
 	tiny := slow()
 	tiny.Sizes.Dropped(100)
 	rich := func(a *Account) *Account {
@@ -251,13 +251,13 @@ func TestOnlyUndemandingPartitionsFetchWhileTheMainMemoryIsFull(t *testing.T) {
 	}
 }
 
-func TestUnusedMemoryAcceptsOneBatchOfAnySize(t *testing.T) {
+func TestOneBatchOfAnySizeIsFetchedIfNoBatchIsBuffered(t *testing.T) {
 	line := fetchCandidates(slow(), slow())
 	new(Budget).Plan(Limits{Memory: 1 << 10, Response: 1 << 10, Partitions: 2}, Usage{Held: mib}, Request{}, line, start)
 	assert.Equal(t, []int{0}, chosen(line))
 }
 
-func TestBatchThatExceedsItsReservationIsKeptIfNothingElseIsQueued(t *testing.T) {
+func TestBatchLargerThanItsReservedMemoryIsKeptIfNoOtherIsBuffered(t *testing.T) {
 	var b Budget
 	u := Usage{Queued: [Lanes]int{Main: 64 * mib}, Reserved: [Lanes]int{Express: batch}}
 	for lane, kept := range map[Lane]bool{Main: false, Express: true} {
@@ -266,14 +266,14 @@ func TestBatchThatExceedsItsReservationIsKeptIfNothingElseIsQueued(t *testing.T)
 	}
 }
 
-func TestBrokersShareTheMemoryForResponsesWithoutAReservation(t *testing.T) {
+func TestFetchResponseLimitDividesTheFreeMemoryAmongBrokers(t *testing.T) {
 	var b Budget
 	r := Request{Brokers: 8, PollGrowth: 1}
 	assert.Equal(t, 6*mib, b.Plan(defaults, Usage{}, r, nil, start).MaxBytes)
 	assert.Equal(t, mib, b.Plan(defaults, leaving(0), r, nil, start).MaxBytes, "while the main lane is full")
 }
 
-func TestFetchOrderHoldsAcrossBrokersForBatchesAboveTheLimit(t *testing.T) {
+func TestBatchesAboveTheMemoryLimitAreFetchedInTurnAcrossBrokers(t *testing.T) {
 	var b Budget
 	first, second := slow(), slow()
 	second.Topic = first.Topic
@@ -289,7 +289,7 @@ func TestFetchOrderHoldsAcrossBrokersForBatchesAboveTheLimit(t *testing.T) {
 	assert.Len(t, chosen(line), 1)
 }
 
-func TestAStalledPartitionIsFetchedOnlyIfItCanTakeAMessage(t *testing.T) {
+func TestStalledPartitionIsFetchedOnlyIfMemoryAllowsAnotherMessage(t *testing.T) {
 	for held, fetched := range map[int]int{50 * mib: 1, 52*mib - batch/2: 0} {
 		var b Budget
 		line := fetchCandidates(slow())

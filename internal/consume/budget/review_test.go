@@ -69,7 +69,7 @@ func (s *shortage) discardedAfter(finishEvery time.Duration) time.Duration {
 	return time.Hour
 }
 
-func TestIdleQueueIsDiscardedForAWaitingPartition(t *testing.T) {
+func TestUnreadBufferIsDiscardedIfAnotherPartitionWaitsForMemory(t *testing.T) {
 	for name, q := range map[string]Queue{"unread": {}, "paused": {Paused: true}, "blocked": {Blocked: true}} {
 		s := newShortage(1, q)
 		assert.Equal(t, stillFor, s.discardedAfter(0), name)
@@ -80,14 +80,14 @@ func TestIdleQueueIsDiscardedForAWaitingPartition(t *testing.T) {
 	assert.Equal(t, time.Hour, s.discardedAfter(0), "no partition waits")
 }
 
-func TestResponseThatIsBeingQueuedIsNotDiscardedAsIdle(t *testing.T) {
+func TestBatchThatHasJustArrivedIsNotDiscardedAsUnread(t *testing.T) {
 	s := newShortage(1, Queue{Surplus: batch / 2})
 	s.now += 10 * time.Second
 	s.queues[0].Account.Saw(Batches{Smallest: batch, Largest: batch}, s.now)
 	assert.Equal(t, stillFor, s.discardedAfter(0))
 }
 
-func TestRefetchOfADiscardedQueueDelaysTheNextDiscard(t *testing.T) {
+func TestRefetchingADiscardedBufferDelaysItsNextDiscard(t *testing.T) {
 	s := newShortage(1, Queue{})
 	slowOne := s.queues[0].Account
 	s.discardedAfter(0)
@@ -97,7 +97,7 @@ func TestRefetchOfADiscardedQueueDelaysTheNextDiscard(t *testing.T) {
 	assert.InDelta(t, 16, s.discardedAfter(0).Seconds(), 1, "expected four times the partition's pause, less what has decayed since")
 }
 
-func TestProgressAfterAPauseDelaysTheNextDiscard(t *testing.T) {
+func TestBufferThatIsReadAgainAfterAPauseIsKeptLonger(t *testing.T) {
 	s := newShortage(1, Queue{})
 	for s.now <= start+5*time.Second {
 		s.review()
@@ -106,17 +106,17 @@ func TestProgressAfterAPauseDelaysTheNextDiscard(t *testing.T) {
 	assert.InDelta(t, 16, s.discardedAfter(0).Seconds(), 1)
 }
 
-func TestBusyQueueIsKeptTwiceAsLongAsTheWaitingPartitionsLastBatchTook(t *testing.T) {
+func TestBufferInUseIsKeptLongerIfThePartitionWaitingForMemoryIsSlow(t *testing.T) {
 	for dwell, turn := range map[time.Duration]time.Duration{quickFor: turnFor, discardedDwell: 2 * discardedDwell, 24 * time.Hour: maxTurn} {
 		s := newShortage(1, Queue{})
 		s.queues[1].Account.dwell = dwell
-		s.queues[1].Account.Topic.arrivedAt = start + time.Hour // as if its other partitions kept getting batches
+		s.queues[1].Account.Topic.arrivedAt = start + time.Hour // as if the topic's other partitions kept getting batches
 		assert.Equal(t, turn, s.discardedAfter(time.Second))
 		assert.Equal(t, max(turn, discardedDwell), s.queues[0].Account.dwell)
 	}
 }
 
-func TestQueueIsDiscardedSoonerForATopicWithLessMemory(t *testing.T) {
+func TestBufferIsDiscardedSoonerIfTheWaitingTopicHasLessMemory(t *testing.T) {
 	for used, want := range map[int]time.Duration{0: quickFor / 2, 56 * mib: turnFor, 57 * mib: time.Minute} {
 		s := newShortage(1, Queue{})
 		s.queues[1].Account.Topic = &Topic{Used: used}
@@ -124,7 +124,7 @@ func TestQueueIsDiscardedSoonerForATopicWithLessMemory(t *testing.T) {
 	}
 }
 
-func TestDiscardsAreRateLimited(t *testing.T) {
+func TestDiscardsOfFetchBuffersAreRateLimited(t *testing.T) {
 	s, other := newShortage(50, Queue{}), new(Topic)
 	for range 25 {
 		s.wait(other)
@@ -140,7 +140,7 @@ func TestDiscardsAreRateLimited(t *testing.T) {
 	assert.InEpsilon(t, defaults.Memory/2+600*defaults.Memory/64, discarded, 0.01)
 }
 
-func TestBatchesAreTrimmedOnlyForASlowApplication(t *testing.T) {
+func TestConsumedPartOfABatchIsFreedEarlyOnlyForASlowApplication(t *testing.T) {
 	for perSecond, want := range map[int64]Findings{100: {Pace: Sluggish, HeldBack: 1}, 100_000: {Pace: Brisk}} {
 		s := newShortage(1, Queue{})
 		var found Findings
@@ -154,7 +154,7 @@ func TestBatchesAreTrimmedOnlyForASlowApplication(t *testing.T) {
 	}
 }
 
-func TestStarvationIsReportedOnlyIfTheWaitingTopicFinishesNothing(t *testing.T) {
+func TestMemoryShortageIsReportedOnlyIfTheWaitingTopicMakesNoProgress(t *testing.T) {
 	for name, moves := range map[string]int{"the waiting topic makes progress": 0, "another topic makes progress": 2} {
 		s := newShortage(1, Queue{})
 		s.queues[0].Queued[Main] = 0 // so that nothing is discarded

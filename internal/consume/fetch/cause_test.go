@@ -11,7 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka/records"
 )
 
-func TestPublicCauseOmitsErrorTextFromOutsideMarshal(t *testing.T) {
+func TestPublishedCauseOfAFetchErrorOmitsTextFromOutsideMarshal(t *testing.T) {
 	secret := errors.New("secret")
 	for want, err := range map[string]error{
 		"record batch: malformed":           &records.Error{Err: fmt.Errorf("%w: %w", records.ErrMalformed, secret)},

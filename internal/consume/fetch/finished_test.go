@@ -10,7 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-func TestProgressReadsTheOffsetAndFinishedRangesAtomically(t *testing.T) {
+func TestCommittedOffsetAndFinishedRangesAreReadAtomically(t *testing.T) {
 	const messages = 2000
 	var p Partition
 	p.Init(nil, nil, Start{MaxInFlight: messages})

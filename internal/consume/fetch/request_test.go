@@ -71,7 +71,7 @@ func TestFirstPartitionOfAFetchRequestRotates(t *testing.T) {
 	assert.ElementsMatch(t, []int32{0, 1, 2, 3, 4, 5, 6, 7}, first)
 }
 
-func TestRequestGrowsForOversizedBatch(t *testing.T) {
+func TestFetchRequestGrowsForAnOversizedBatch(t *testing.T) {
 	b := newTestBroker(1)
 	b.partitions[0].route.account.Topic.Grew(1, 1)
 	ask := func(bytes int, part kafka.FetchedPart) int32 {
@@ -100,9 +100,9 @@ func TestIncrementalResponseConfirmsTheEndOffsetsOfOmittedPartitions(t *testing.
 	for i := range 4 { // the last partition's end offset is unknown
 		b.partitions[i].logEnd = 0
 	}
-	b.partitions[2].generation++                                                             // moved meanwhile
-	b.partitions[3].closed = context.Canceled                                                // ended meanwhile
-	response := &kafka.FetchResponse{Incremental: true, Parts: []kafka.FetchedPart{{At: 1}}} // mentions only the second
+	b.partitions[2].generation++                                                             // this partition moved while the request was in flight
+	b.partitions[3].closed = context.Canceled                                                // this partition was closed while the request was in flight
+	response := &kafka.FetchResponse{Incremental: true, Parts: []kafka.FetchedPart{{At: 1}}} // mentions only the second partition
 	order := r.match(response)
 	r.confirmOmitted(response)
 	assert.Equal(t, []*requestPart{&r.parts[1]}, order)
@@ -119,7 +119,7 @@ func TestIncrementalResponseConfirmsTheEndOffsetsOfOmittedPartitions(t *testing.
 
 // A fetch session omits the partitions that have not changed. If they moved to the broker's other
 // connection, they would be polled without a pause.
-func TestOmittedPartitionsStayOnTheirConnection(t *testing.T) {
+func TestPartitionsOmittedFromAFetchResponseStayOnTheirConnection(t *testing.T) {
 	for _, which := range []int{longPoll, shortPoll} {
 		for name, parts := range map[string][]kafka.FetchedPart{"nothing": nil, "one": {{At: 1, HighWatermark: 7}}, "one that fails": {{At: 1, Err: kafka.ErrNotLeader}}} {
 			b := newTestBroker(20)
@@ -158,7 +158,7 @@ func TestOmittedPartitionsStayOnTheirConnection(t *testing.T) {
 // The second connection stops fetching a partition whose buffer is full. Meanwhile the first connection
 // waits in a long poll for another partition, which has no data. Once the buffer has room again, its
 // partition is fetched at once.
-func TestPartitionWithRoomAgainDoesNotWaitForALongPoll(t *testing.T) {
+func TestPartitionWhoseBufferHasRoomAgainDoesNotWaitForALongPoll(t *testing.T) {
 	b := newTestBroker(2)
 	idle, busy := b.partitions[0], b.partitions[1]
 	busy.queued = 1 << 30
@@ -209,7 +209,7 @@ func TestPartitionThatChangesBrokerDoesNotWaitForItsOldRequest(t *testing.T) {
 	assert.Nil(t, duplicate)
 }
 
-func TestLongPollIsReusedOnlyIfNothingElseHasChanged(t *testing.T) {
+func TestLongPollRequestIsReusedOnlyWhileItsPartitionsAreUnchanged(t *testing.T) {
 	for name, happen := range map[string]func(*broker, *Partition){
 		"nothing":              nil,
 		"a partition is woken": func(b *broker, _ *Partition) { b.wake() },

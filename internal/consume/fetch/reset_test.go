@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestDecideResetOfAnOutOfRangeOffset(t *testing.T) {
+func TestOutOfRangeOffsetIsResetByPolicyOnlyOnceItIsConfirmed(t *testing.T) {
 	lasting := []time.Duration{0, time.Second, 3 * time.Second}
 	brief := []time.Duration{0, 1, 2, 3, 900 * time.Millisecond}
 	for name, c := range map[string]struct {
@@ -47,7 +47,7 @@ func TestDecideResetOfAnOutOfRangeOffset(t *testing.T) {
 	}
 }
 
-func TestContradictingCheckRestartsOutOfRangeConfirmation(t *testing.T) {
+func TestOutOfRangeOffsetMustBeConfirmedAgainIfOneCheckFindsItInRange(t *testing.T) {
 	e := resetEvidence{}.add(offsetBeyondEnd, 0).add(offsetBeyondEnd, time.Minute)
 	assert.True(t, e.add(offsetBeyondEnd, time.Hour).confirmed())
 	assert.False(t, e.add(offsetInRange, time.Minute).add(offsetBeyondEnd, time.Hour).confirmed())

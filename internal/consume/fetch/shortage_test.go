@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestStarvationAdviceSuggestsOnlyAValidMemoryLimit(t *testing.T) {
+func TestAdviceOnAMemoryShortageSuggestsOnlyAValidLimit(t *testing.T) {
 	f := newTestBroker(0).f
 	var advice error
 	f.config.Hooks.Report = func(p Problem) { advice = p.Err }

@@ -107,7 +107,7 @@ func TestFailedFinalCommitsKeepOnlyTheLatestOffsetOfAPartition(t *testing.T) {
 	assert.Equal(t, []int64{5}, f.kafka.Commits())
 }
 
-func TestAFinalOffsetIsDroppedOnceThePartitionHasAnOwner(t *testing.T) {
+func TestReleasedPartitionsOffsetIsNotCommittedOnceItHasANewOwner(t *testing.T) {
 	f := newFixture()
 	p, _ := partitionAt(5)
 	f.Finish(p)
@@ -128,7 +128,7 @@ func TestLeavingConsumerCommitsItsFinalOffsetUnlessTheNextOwnerIsAhead(t *testin
 	}
 }
 
-func TestAFinalOffsetIsDroppedOnceALaterOwnerHasReleasedAHigherOne(t *testing.T) {
+func TestReleasedPartitionsOffsetIsNotCommittedIfALaterOwnerGotFurther(t *testing.T) {
 	for next, want := range map[int64][]int64{5: {5}, 6: nil} {
 		f := newFixture()
 		p, _ := partitionAt(5)
@@ -159,7 +159,7 @@ func TestCommitOfAnotherClientIsRecordedUntilItCanBeOverwritten(t *testing.T) {
 	assert.False(t, recorded)
 }
 
-func TestSeekIsCommittedOnlyWithoutAnOwnerOrOverAnotherClientsCommit(t *testing.T) {
+func TestSeekIsCommittedToKafkaOnlyIfNoOwnerExistsOrAnotherClientCommitted(t *testing.T) {
 	f := newFixture()
 	f.kafka.Set(kafka.Committed{Topic: "t", Partition: 2, Offset: 99})
 	require.NoError(t, f.store.CommitSeeks(t.Context(), []Seek{

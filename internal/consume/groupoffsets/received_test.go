@@ -15,7 +15,7 @@ import (
 )
 
 // receive returns the Received of a member that has got offset 5 in a handover, from an owner with
-// epoch 7. The coordination topic has the offset recorded.
+// epoch 7. The argument is the offset that the coordination topic holds.
 func (f *fixture) receive(recorded int64) (r *Received, token int64) {
 	r, self := f.received, lease.InstanceID{1}
 	f.group.Claim(key, topicID, recorded, "")
@@ -70,7 +70,7 @@ func TestHandoverOffsetIsRetriedUntilKafkaAcceptsIt(t *testing.T) {
 }
 
 // The successor handles offset 5 and stops, while the leaving consumer's commit of 5 is in flight.
-func TestALeavingConsumerRestoresALaterFinalOffsetThatItHasOverwritten(t *testing.T) {
+func TestLeavingConsumerRestoresTheNextOwnersCommitIfItOverwroteIt(t *testing.T) {
 	for name, test := range map[string]struct {
 		given func(f *fixture)
 		want  []int64

@@ -260,7 +260,7 @@ func TestFailedOnRevokedAndOnLostAreReportedAndNotRetried(t *testing.T) {
 	}
 }
 
-func TestDrainDuringOnAssigned(t *testing.T) {
+func TestDrainCancelsOnAssignedAndRunsALaterHookOnlyIfItSucceeded(t *testing.T) {
 	drain := func(name string, test func(t *testing.T, c *consumer, s *scriptedClaim, load *scriptedCall)) {
 		t.Run(name, func(t *testing.T) {
 			withConsumer(t, func(t *testing.T, c *consumer) {

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// The claims of a set of co-partitioned partitions are resumed one after the other, in any order.
+// The claims of co-partitioned topics are resumed one after the other, in any order.
 func TestCancelledDrainOfCoPartitionedClaimsCallsNoOnRevoked(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newConsumer(t, new(Registry), true)

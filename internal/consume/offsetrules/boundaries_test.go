@@ -12,7 +12,7 @@ func TestCommittedOffsetZeroCountsAsACommit(t *testing.T) {
 	assert.Equal(t, Foreign, OriginOf(0, "", lease.TopicID{1}, "east"))
 }
 
-func TestAClaimIsOrphanedOnlyByTheEvictionOfAnOwnerThatWasSeenAlive(t *testing.T) {
+func TestPartitionCountsAsOrphanedOnlyIfItsOwnerWasSeenAliveAndThenEvicted(t *testing.T) {
 	key := lease.Key{Topic: "t"}
 	event := func(kind lease.EventKind, member byte) lease.Event {
 		return lease.Event{Kind: kind, Instance: lease.InstanceID{member}, Key: key}

@@ -8,7 +8,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestOffsetResetBelowACheckpointIsAdoptedWithASeek(t *testing.T) {
+func TestExternalOffsetResetBelowACheckpointIsAppliedAsASeek(t *testing.T) {
 	for name, test := range map[string]struct {
 		facts Facts
 		want  Action
@@ -27,12 +27,12 @@ func TestOffsetResetBelowACheckpointIsAdoptedWithASeek(t *testing.T) {
 	}
 }
 
-func TestTokenOfParsesCommitMetadata(t *testing.T) {
+func TestFencingTokenIsParsedFromCommitMetadata(t *testing.T) {
 	assert.EqualValues(t, int64(1<<61), TokenOf(Metadata(lease.TopicID{1}, 1<<61, "a token=3", "cluster")))
 	assert.Zero(t, TokenOf("topic=x token=3"))
 }
 
-func TestSeekBoundOfParsesCommitMetadata(t *testing.T) {
+func TestHighestFencingTokenOfEarlierSeeksIsParsedFromCommitMetadata(t *testing.T) {
 	plain := Metadata(lease.TopicID{1}, 9, "a cluster=b sought=3", "cluster")
 	for metadata, want := range map[string]int64{
 		"": 0, plain: 9, WithSeekBound(plain, 5): 5, WithSeekBound(plain, 5) + " later=1": 5, WithSeekBound(plain, 12): 9,

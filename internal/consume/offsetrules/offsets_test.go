@@ -11,7 +11,7 @@ import (
 )
 
 // In the case names, a stray is another Kafka client that joins or commits under the group's ID.
-func TestDecideStartOffset(t *testing.T) {
+func TestStartOffsetIsChosenFromTheCoordinationTopicKafkaOrTheStartPolicy(t *testing.T) {
 	const none = lease.NoProgress
 	resume := func(offset int64) Start { return Start{Resume, offset, -1, false} }
 	adopt := func(offset int64) Start { return Start{Adopt, offset, -1, false} }
@@ -61,7 +61,7 @@ func TestDecideStartOffset(t *testing.T) {
 	}
 }
 
-func TestOriginOfACommittedOffset(t *testing.T) {
+func TestCommitMetadataIdentifiesForeignMirroredAndDeletedTopicOffsets(t *testing.T) {
 	id, other, unknown := lease.TopicID{1}, lease.TopicID{2}, lease.TopicID{}
 	released := "marshal topic=" + id.String() + " token=7 client=w"
 	assert.True(t, strings.HasPrefix(Metadata(id, 7, "w", "east"), released))

@@ -86,7 +86,7 @@ func TestScanFailsOnARecreatedTopic(t *testing.T) {
 	assert.Equal(t, []int64{0}, offsets)
 }
 
-func TestScanReportsWhatRetryingCannotFix(t *testing.T) {
+func TestScanReturnsErrorsThatARetryCannotFix(t *testing.T) {
 	s := newScanTest(t)
 	remove := s.OnBatch("t", 0, testenv.ChangeBatchAt(2, func(b []byte) []byte { b[len(b)-2]++; return b }))
 	offsets, err := s.scan(func() {})

@@ -25,7 +25,7 @@ func (f *fakeHost) hold(from, to time.Duration) (causes []extension.Cause) {
 	return causes
 }
 
-func TestPeriodicCommitIsNotAFaultUntilItIsOverdue(t *testing.T) {
+func TestApplicationThatCommitsPeriodicallyIsAFaultOnlyWhenOverdue(t *testing.T) {
 	for period, learning := range map[time.Duration]int{30 * time.Second: 0, 5 * time.Minute: 2, 12 * time.Minute: 2} {
 		f, now := newFakeHost(0), time.Hour
 		for flush := range 6 {
@@ -46,7 +46,7 @@ func TestUncommittedMessageIsAFaultAfterStallTimeout(t *testing.T) {
 	assert.Equal(t, []extension.Cause{usual}, newFakeHost(time.Hour).hold(time.Hour, time.Hour+50*time.Minute))
 }
 
-func TestOvertakenMessageIsReportedSooner(t *testing.T) {
+func TestStalledMessageIsReportedSoonerIfLaterMessagesHaveFinished(t *testing.T) {
 	m := newFakeHost(0).Monitor
 	for wait, want := range map[time.Duration]extension.Cause{5 * time.Second: extension.CausePassed, time.Minute: extension.CauseNone} {
 		m.conditions.now = wait

@@ -64,7 +64,7 @@ func (f *exactlyOnceFake) run(t *testing.T) {
 	s.Wake()
 }
 
-func TestStartOffsetWithACheckpoint(t *testing.T) {
+func TestStartOffsetIncludesTheProgressOfAValidTransactionCheckpoint(t *testing.T) {
 	ahead := window.Range{From: 30, To: 40}
 	handedOver := func(f *exactlyOnceFake) {
 		f.group.Claim(key, topicID, 10, extension.EncodeRanges(1, ranges))

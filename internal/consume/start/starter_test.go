@@ -138,7 +138,7 @@ func (f *fake) run(t *testing.T) *Starter {
 	return s
 }
 
-func TestStartOffsetComesFromTheRightSource(t *testing.T) {
+func TestClaimStartsFromTheRecordedOffsetKafkasOffsetOrTheStartPolicy(t *testing.T) {
 	recorded := func(f *fake) { f.group.Claim(key, topicID, 10, "") }
 	withRanges := func(f *fake) { f.group.Claim(key, topicID, 10, extension.EncodeRanges(1, ranges)) }
 	carry := func(f *fake, at Position) { f.carried = map[int32]Position{0: at} }
@@ -189,7 +189,7 @@ func TestStartOffsetComesFromTheRightSource(t *testing.T) {
 	}
 }
 
-func TestNothingStartsUntilKafkasOffsetIsKnown(t *testing.T) {
+func TestNoClaimStartsUntilKafkasCommittedOffsetIsKnown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fake{group: offsetstest.NewGroup()}
 		f.group.Claim(key, topicID, 10, "")

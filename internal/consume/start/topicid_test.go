@@ -14,7 +14,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// brokersFake extends fake with brokers that report the field live as the ID of topic t.
+// brokersFake extends fake with brokers. They report the ID in the live field as the ID of topic t.
 type brokersFake struct {
 	*fake
 	live       lease.TopicID
@@ -49,7 +49,7 @@ func (f *brokersFake) Reinstate(ctx context.Context, _ []Partition) error {
 
 // An owner with stale metadata must not undo the work of one with current metadata.
 // To reinstate a topic ID is to make the world state accept it again, which erases the offsets of the other ID.
-func TestOnlyTheLiveTopicIDIsReinstated(t *testing.T) {
+func TestRejectedTopicIDIsAcceptedAgainOnlyIfTheBrokersConfirmIt(t *testing.T) {
 	other := lease.TopicID{8}
 	for _, old := range []bool{false, true} {
 		for _, test := range []struct {
@@ -73,7 +73,7 @@ func TestOnlyTheLiveTopicIDIsReinstated(t *testing.T) {
 	}
 }
 
-func TestANewTopicStartsWhileABrokerLags(t *testing.T) {
+func TestRecreatedTopicStartsWhileABrokerHasStaleMetadata(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &brokersFake{fake: &fake{group: offsetstest.NewGroup()}, live: topicID, lagging: true}
 		f.group.Claim(key, lease.TopicID{6}, 10, "")

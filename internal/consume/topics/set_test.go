@@ -169,7 +169,7 @@ func TestTopicPatternAddsAndDropsTopics(t *testing.T) {
 	})
 }
 
-func TestALargeClusterIsListedRarelyUnlessAPeerFindsAMatch(t *testing.T) {
+func TestTopicPatternListsALargeClusterRarelyButAddsAPeersMatchAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.create("other", 1, 20_000)
@@ -186,7 +186,7 @@ func TestALargeClusterIsListedRarelyUnlessAPeerFindsAMatch(t *testing.T) {
 	})
 }
 
-func TestInitialPartitionsComeFromMembersThenOffsetsThenMetadata(t *testing.T) {
+func TestInitialPartitionCountComesFromMembersThenOffsetsThenMetadata(t *testing.T) {
 	f := newFake()
 	f.group = offsetstest.NewGroup(lease.Interest{Weight: 1, Topics: []lease.TopicInterest{{Topic: "told", Partitions: 4, New: 1 + 1}}})
 	f.group.Claim(lease.Key{Topic: "recorded", Partition: 1}, lease.TopicID{1}, 5, "")

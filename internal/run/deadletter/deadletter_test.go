@@ -42,15 +42,15 @@ func releasedHeaders(offset int64, headers []string) []string {
 		fmt.Sprint("marshal-timestamp=", 1000+offset), "marshal-group=g", "marshal-attempts=2", fmt.Sprint("marshal-error=error ", offset))
 }
 
-func TestFirstDeadLetterOfAMessageHasTheReleasedHeaders(t *testing.T) {
+func TestFirstDeadLetterOfAMessageHasTheSameHeadersAsInAnOlderRelease(t *testing.T) {
 	own := []string{"trace=1", "trace=2", "marshal-custom=x"}
 	assert.Equal(t, releasedHeaders(5, own), deadLetterHeaders(5, own))
 	_, ok := Parse(message(0, own...).Headers)
 	assert.False(t, ok)
 }
 
-// A message goes through another round each time that it becomes a dead letter again.
-func TestDeadLetterRoundsAreCountedWhicheverReleaseWroteThem(t *testing.T) {
+// Each time that a message becomes a dead letter again counts as another round.
+func TestRepeatedDeadLettersOfAMessageAreCountedAcrossReleases(t *testing.T) {
 	for releases := range 1 << 3 {
 		headers := []string{"trace=1"}
 		for round := range int64(3) {
@@ -79,7 +79,7 @@ func TestEighthDeadLetterOfAMessageIsRefusedAsALoop(t *testing.T) {
 	}
 }
 
-func TestMalformedHeadersDoNotStopTheCountOfDeadLetterRounds(t *testing.T) {
+func TestRepeatedDeadLettersOfAMessageAreCountedDespiteMalformedHeaders(t *testing.T) {
 	for _, round := range []string{"", "x", "-5", "0", "99999999999999999999"} {
 		headers := deadLetterHeaders(1, []string{"marshal-topic=u", "marshal-offset=x", "marshal-round=" + round})
 		assert.Subset(t, headers, []string{"marshal-round=2", "marshal-first-topic=u", "marshal-first-offset=-1"})

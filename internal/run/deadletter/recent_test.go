@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestRecentErrorsIgnoreIDsButNotStatusCodes(t *testing.T) {
+func TestRecentDeadLetterErrorsAreMatchedIgnoringIDsButNotStatusCodes(t *testing.T) {
 	var r Recent
 	for i := range 100 {
 		r.Add(SignatureOf(fmt.Sprintf("order %d for %q: status 400", i, strings.Repeat("x", i))), 0)
@@ -34,7 +34,7 @@ func TestRecentErrorsIgnoreIDsButNotStatusCodes(t *testing.T) {
 	assert.Zero(t, r.Count(Signature{}, 0))
 }
 
-func TestRecentErrorsForgetOldDeadLetters(t *testing.T) {
+func TestRecentDeadLetterErrorsExpire(t *testing.T) {
 	var r Recent
 	e := SignatureOf("no VAT")
 	for minute := range time.Duration(600) {
@@ -46,7 +46,7 @@ func TestRecentErrorsForgetOldDeadLetters(t *testing.T) {
 	assert.Equal(t, 1, r.Count(e, 20*time.Hour))
 }
 
-func TestRecentErrorsAreBoundedAndKeepFrequentOnes(t *testing.T) {
+func TestRecentDeadLetterErrorsAreBoundedAndKeepTheFrequentOnes(t *testing.T) {
 	var r Recent
 	frequent := SignatureOf(strings.Repeat("1 ", 5000))
 	for i := range 1000 {

@@ -24,7 +24,7 @@ func (w *worker) wait(d time.Duration) bool {
 	return w.Active()
 }
 
-func TestCrashSearchLastsUntilItCatchesUpWithTheCrashedOwner(t *testing.T) {
+func TestCrashSuspectSearchLastsUntilItCatchesUpWithTheCrashedOwner(t *testing.T) {
 	for name, c := range map[string]struct {
 		messages int
 		end      int64
@@ -46,7 +46,7 @@ func TestCrashSearchLastsUntilItCatchesUpWithTheCrashedOwner(t *testing.T) {
 	}
 }
 
-func TestCrashSearchOfAnIdlePartitionEndsWithoutCatchingUp(t *testing.T) {
+func TestCrashSuspectSearchOfAnIdlePartitionEndsWithoutCatchingUp(t *testing.T) {
 	w := watching()
 	w.CatchUp(w.claim, 1000, math.MaxInt64)
 	require.Equal(t, Start, w.start(Call{Offset: 0}))
@@ -54,7 +54,7 @@ func TestCrashSearchOfAnIdlePartitionEndsWithoutCatchingUp(t *testing.T) {
 	assert.False(t, w.wait(2*watchFor))
 }
 
-func TestCrashSearchRangeDoublesIfOneBatchUsesMostOfIt(t *testing.T) {
+func TestOffsetRangeOfACrashReportDoublesIfOneBatchUsesMostOfIt(t *testing.T) {
 	for preceding, want := range map[int]int64{minStep / 2: minStep, minStep/2 + 1: 2 * minStep} {
 		w := watching()
 		require.Equal(t, Start, w.start(Call{Offset: 0}))

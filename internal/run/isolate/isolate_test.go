@@ -193,7 +193,7 @@ func TestEvictedWorkerThatRejoinsRetractsItsCrashBlame(t *testing.T) {
 	}
 }
 
-func TestCrashSearchEndsOnlyAfterItsCallsHaveReturned(t *testing.T) {
+func TestCrashSuspectSearchEndsOnlyAfterItsCallsHaveReturned(t *testing.T) {
 	w := afterTwoCrashes(t)
 	require.Equal(t, Start, w.start(Call{Offset: 100}))
 	w.now += time.Minute

@@ -38,10 +38,11 @@ func (w *worker) commit(t *testing.T, next int64) {
 	require.Equal(t, next, progress.Next)
 }
 
-func TestCrashSearchAfterASeekCountsFromWhereTheCrashedOwnersStopped(t *testing.T) {
+func TestCrashSuspectSearchAfterASeekLastsUntilEarlierProgressIsRegained(t *testing.T) {
 	for name, c := range map[string]struct {
 		reach extension.Reach
-		// In the respect that the case names, these are one offset short of where the crashed owners stopped.
+		// The last offset that has started, and the committed offset. The one that the case tests is
+		// one short of where the crashed owners stopped.
 		started, committed int64
 		arrive             func(*testing.T, *worker)
 	}{
@@ -70,7 +71,7 @@ func TestCrashSearchAfterASeekCountsFromWhereTheCrashedOwnersStopped(t *testing.
 	}
 }
 
-func TestCrashSearchWithoutASeekEndsWithoutACommit(t *testing.T) {
+func TestCrashSuspectSearchNeedsNoCommitToEndIfThereWasNoSeek(t *testing.T) {
 	w := soughtBack(extension.Reach{})
 	w.finish(t, 0)
 	require.True(t, w.wait(watchFor))

@@ -28,7 +28,7 @@ func TestReplayedMessageIsNotBlamedForEarlierCrashes(t *testing.T) {
 	assert.Equal(t, Start, w.start(Call{Offset: 7, Replay: true}))
 }
 
-func TestCrashSearchEndsIfItsOnlyMessageBecomesADeadLetter(t *testing.T) {
+func TestCrashSuspectSearchEndsIfItsOnlyMessageBecomesADeadLetter(t *testing.T) {
 	w := afterTwoBlames(t)
 	require.Equal(t, Condemn, w.start(Call{Offset: 7}))
 	w.sync()

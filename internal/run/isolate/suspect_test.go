@@ -29,7 +29,7 @@ func TestCrashSuspectIsNotRecordedWhileItCannotStart(t *testing.T) {
 	}
 }
 
-func TestIsolationEndsIfTheCrashSuspectIsGone(t *testing.T) {
+func TestOtherCallsResumeIfAWaitingCrashSuspectIsSkippedOrPaused(t *testing.T) {
 	for name, remove := range map[string]func(*stubWorker){
 		"skipped":   func(w *stubWorker) { w.next++ },
 		"paused":    func(w *stubWorker) { w.stopped = true },
@@ -71,7 +71,7 @@ func TestEndedClaimWithdrawsItsCrashReport(t *testing.T) {
 	assert.False(t, w.Active())
 }
 
-func TestCrashBlamesMakeADeadLetterOnlyOnce(t *testing.T) {
+func TestMessageBlamedForCrashesBecomesADeadLetterButCanBeReplayed(t *testing.T) {
 	w := newStubWorker(t, afterTwoBlames(t))
 	w.settle()
 	require.Equal(t, Wait, w.ask(7), "the blames must be read again before the message is condemned")

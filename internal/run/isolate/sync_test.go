@@ -38,7 +38,7 @@ func (s *stubWorker) expect(want ...outcome) {
 	require.Equal(s.t, want, got)
 }
 
-func TestSyncWakesAWaitingCallOnlyWhenItMayProceed(t *testing.T) {
+func TestCallWaitingForACrashReportIsWokenOnlyWhenItMayProceed(t *testing.T) {
 	w := afterOneCrash(t)
 	require.Equal(t, Wait, w.ask(7))
 	w.expect(firstWrite, wakes, doesNothing)
@@ -57,7 +57,7 @@ func TestSyncWakesAWaitingCallOnlyWhenItMayProceed(t *testing.T) {
 	assert.False(t, w.Active())
 }
 
-func TestSyncWakesCallsBeforeAndAfterACrashSuspectRunsAlone(t *testing.T) {
+func TestWaitingCallsAreWokenBeforeAndAfterACrashSuspectRunsAlone(t *testing.T) {
 	w := newStubWorker(t, afterTwoCrashes(t))
 	w.settle()
 	w.next = 7
@@ -77,7 +77,7 @@ func TestSyncWakesCallsBeforeAndAfterACrashSuspectRunsAlone(t *testing.T) {
 	w.expect(wakes, writes, wakes, doesNothing)
 }
 
-func TestEvictionUnblocksCallsThatASuspectsReportHeldBack(t *testing.T) {
+func TestEvictionUnblocksCallsThatWaitedBecauseOfACrashSuspect(t *testing.T) {
 	w := newStubWorker(t, afterTwoCrashes(t))
 	w.finish(7)
 	w.expect(wakes)
@@ -100,7 +100,7 @@ func TestCrashReportIsRewrittenEachSecondUntilItIsReadBack(t *testing.T) {
 	w.expect(doesNothing)
 }
 
-func TestCrashSearchRangeGrowsWhileCallsAreQuick(t *testing.T) {
+func TestOffsetRangeOfACrashReportGrowsWhileCallsAreQuick(t *testing.T) {
 	w := afterOneCrash(t)
 	w.now = time.Minute
 	var next int64
@@ -114,7 +114,7 @@ func TestCrashSearchRangeGrowsWhileCallsAreQuick(t *testing.T) {
 	assert.Equal(t, []int64{8, 16, 8, 16, 32, 64, 128, 256, 256, 128}, lengths)
 }
 
-func TestCrashSearchRangeCoversTheCallsThatStillRun(t *testing.T) {
+func TestOffsetRangeOfACrashReportCoversTheCallsThatStillRun(t *testing.T) {
 	w := afterOneCrash(t)
 	require.Equal(t, Start, w.start(Call{Offset: 3}))
 	require.Equal(t, Wait, w.ask(100))

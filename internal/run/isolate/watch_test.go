@@ -18,7 +18,7 @@ func (s *stubWorker) requireSearchEndsAt(end time.Duration) {
 	require.False(s.t, s.runUntil(end), "the crash search has not ended")
 }
 
-func TestCrashSearchEndsTenSecondsAfterTheFirstCallStarts(t *testing.T) {
+func TestCrashSuspectSearchEndsTenSecondsAfterTheFirstCallStarts(t *testing.T) {
 	w := afterOneCrash(t)
 	require.True(t, w.runUntil(30*time.Second))
 	w.cutOff = true
@@ -28,7 +28,7 @@ func TestCrashSearchEndsTenSecondsAfterTheFirstCallStarts(t *testing.T) {
 	w.requireSearchEndsAt(45 * time.Second)
 }
 
-func TestCrashSearchEndsTenSecondsAfterTheLastSuspect(t *testing.T) {
+func TestCrashSuspectSearchEndsTenSecondsAfterTheLastSuspect(t *testing.T) {
 	w := newStubWorker(t, afterTwoCrashes(t))
 	require.Equal(t, Start, w.start(Call{Offset: 7}))
 	w.runUntil(20 * time.Second)
@@ -36,7 +36,7 @@ func TestCrashSearchEndsTenSecondsAfterTheLastSuspect(t *testing.T) {
 	w.requireSearchEndsAt(30 * time.Second)
 }
 
-func TestCrashSearchWaitsOnlyForMessagesOfItsFirstTenSeconds(t *testing.T) {
+func TestCrashSuspectSearchWaitsOnlyForMessagesOfItsFirstTenSeconds(t *testing.T) {
 	w := afterOneCrash(t)
 	w.finish(5)
 	w.failing = []int64{5, 6}
@@ -48,7 +48,7 @@ func TestCrashSearchWaitsOnlyForMessagesOfItsFirstTenSeconds(t *testing.T) {
 	w.requireSearchEndsAt(35 * time.Second)
 }
 
-func TestCrashSearchWaitsForAPauseOnlyIfSuspectsAreLeft(t *testing.T) {
+func TestUnavailableProlongsTheCrashSuspectSearchOnlyIfSuspectsAreLeft(t *testing.T) {
 	const lastSuspect = 7 + minStep - 1
 	w := newStubWorker(t, afterTwoCrashes(t))
 	w.finish(lastSuspect - 1)
@@ -63,14 +63,14 @@ func TestCrashSearchWaitsForAPauseOnlyIfSuspectsAreLeft(t *testing.T) {
 	w.requireSearchEndsAt(10 * time.Second)
 }
 
-func TestCrashSearchDoesNotWaitForACallThatStartedAfterTenSeconds(t *testing.T) {
+func TestCrashSuspectSearchDoesNotWaitForACallStartedAfterTenSeconds(t *testing.T) {
 	w := afterOneCrash(t)
 	w.finish(0)
 	w.busy, w.since = true, 10*time.Second
 	w.requireSearchEndsAt(10 * time.Second)
 }
 
-func TestCrashSearchDoesNotEndWhileAReportIsUnconfirmed(t *testing.T) {
+func TestCrashSuspectSearchDoesNotEndWhileACrashReportIsUnconfirmed(t *testing.T) {
 	w := afterOneCrash(t)
 	w.finish(0)
 	w.cutOff = true
@@ -79,7 +79,7 @@ func TestCrashSearchDoesNotEndWhileAReportIsUnconfirmed(t *testing.T) {
 	assert.Equal(t, Wait, w.ask(100))
 }
 
-func TestCrashSearchRangeIsInvalidAfterAnEviction(t *testing.T) {
+func TestCrashReportAllowsNoMoreCallsAfterItsWorkerIsEvicted(t *testing.T) {
 	w := afterOneCrash(t)
 	w.finish(0)
 	w.takeOver()
@@ -88,7 +88,7 @@ func TestCrashSearchRangeIsInvalidAfterAnEviction(t *testing.T) {
 	assert.Equal(t, Wait, w.ask(1))
 }
 
-func TestCrashSearchIsSkippedIfTheWorldStateHasNoRoomForReports(t *testing.T) {
+func TestCrashSuspectSearchIsSkippedIfTheWorldStateHasNoRoomForReports(t *testing.T) {
 	claim := func(w *worker, k lease.Key) Claim {
 		w.write(lease.Record{Kind: lease.KindClaim, Claim: lease.Claim{Keys: []lease.Key{k}}})
 		return Claim{k, w.World.Last()}
@@ -109,7 +109,7 @@ func TestCrashSearchIsSkippedIfTheWorldStateHasNoRoomForReports(t *testing.T) {
 	}
 }
 
-func TestCrashSearchDoesNotCountTimeSpentOnUnfinishedMessages(t *testing.T) {
+func TestCrashSuspectSearchDoesNotCountTimeSpentOnUnfinishedMessages(t *testing.T) {
 	for name, c := range map[string]struct {
 		offset int64
 		ready  bool
@@ -136,7 +136,7 @@ func TestCrashSearchDoesNotCountTimeSpentOnUnfinishedMessages(t *testing.T) {
 }
 
 // Each message of a backlog is postponed once, and holds back the others meanwhile.
-func TestCrashSearchDoesNotCountTheWaitsOfAPostponedBacklog(t *testing.T) {
+func TestCrashSuspectSearchDoesNotCountTheWaitsOfPostponedMessages(t *testing.T) {
 	w := afterOneCrash(t)
 	w.CatchUp(w.claim, 0, 100)
 	for offset := range int64(20) {

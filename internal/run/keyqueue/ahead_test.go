@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestStartAheadOvertakesOnlyOtherKeysAndTakesNoRetry(t *testing.T) {
+func TestTaskStartedOutOfOrderOvertakesOnlyOtherKeysAndIsNeverARetry(t *testing.T) {
 	var q Queue[string, int]
 	p := new(Partition[string, int])
 	for i, key := range []Key{1, 2, 3, 4, 5, 2} {
@@ -27,7 +27,7 @@ func TestStartAheadOvertakesOnlyOtherKeysAndTakesNoRetry(t *testing.T) {
 	assert.Nil(t, q.NextUntried())
 }
 
-func TestStartAheadPicksATaskNearTheRequestedPosition(t *testing.T) {
+func TestTaskStartedOutOfOrderComesFromTheRequestedPartOfTheQueue(t *testing.T) {
 	var q Queue[string, int]
 	p := new(Partition[string, int])
 	var waiting []int

@@ -31,7 +31,7 @@ func TestAKeyIsFreeOnlyAfterAllOfItsTasksInABatch(t *testing.T) {
 	assert.Same(t, &p, q.Next())
 }
 
-func TestNewTasksWaitForAWholeBatchAfterReset(t *testing.T) {
+func TestNewTaskWaitsForItsKeysRunningBatchAfterThePartitionIsReset(t *testing.T) {
 	var q Queue[int, int]
 	var p Partition[int, int]
 	old := appendKeys(&q, &p, 1, 1, 1)
@@ -45,7 +45,7 @@ func TestNewTasksWaitForAWholeBatchAfterReset(t *testing.T) {
 	assert.Same(t, next, p.First())
 }
 
-func TestHoldRemovesATaskFromTheReadyAndRetryQueues(t *testing.T) {
+func TestTaskHeldForABatchLeavesTheReadyAndRetryQueues(t *testing.T) {
 	var q Queue[int, int]
 	var p Partition[int, int]
 	tasks := appendKeys(&q, &p, 1, 2, 3, 4)

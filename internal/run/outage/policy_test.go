@@ -119,7 +119,7 @@ func TestFailuresCanMakeDeadLettersAgainAfterMaxOutage(t *testing.T) {
 	assert.True(t, p.Failed(old, 62*s).MayBeBad, "MaxOutage must also count from a message's own first failure")
 }
 
-func TestFailureIsInDoubtUntilALaterSuccessOrMaxOutage(t *testing.T) {
+func TestFailureIsNotBlamedOnItsMessageUntilALaterSuccessOrMaxOutage(t *testing.T) {
 	p, m := New[int](60*s, 30*s), new(Message[int])
 	assert.False(t, p.Failing())
 	p.Failed(m, 2*s)
@@ -146,7 +146,7 @@ func TestOneSuccessLetsOnlyOneRetryCountAsAnAttempt(t *testing.T) {
 	assert.Equal(t, Verdict{}, p.Failed(m, 5*s))
 }
 
-func TestSuccessesInABatchOnlyOffsetItsOwnFailures(t *testing.T) {
+func TestPartlyFailedBatchCountsAsALimitedNumberOfSuccessesInAnOutage(t *testing.T) {
 	for _, c := range []struct{ succeeded, failed, counted int }{
 		{succeeded: 1000, failed: 0, counted: 1},
 		{succeeded: 1000, failed: 4, counted: 2},
@@ -196,7 +196,7 @@ func TestRetryStillWaitsForItsBackoffWhenAnOutageEnds(t *testing.T) {
 	assert.Equal(t, again, at)
 }
 
-func TestEndOfMaxOutageReleasesARetryAheadOfProbes(t *testing.T) {
+func TestRetryThatReachesMaxOutageStartsBeforeOutageProbes(t *testing.T) {
 	p, old := New[int](60*s, 30*s), new(Message[int])
 	p.Failed(old, 0)
 	p.Reset()
@@ -219,7 +219,7 @@ func failAgain(t *testing.T, p *Policy[int], m *Message[int], now time.Duration)
 	return at
 }
 
-func TestProbeDelayOfAFailingMessageDoublesWhileTheHandlerWorks(t *testing.T) {
+func TestRetryDelayDoublesWhileOnlyCallsOlderThanTheFailureSucceed(t *testing.T) {
 	p := New[int](time.Hour, 3*s)
 	m, now := fail(p, 0, 1*s), 1200*ms
 	p.Remove(m)
@@ -232,7 +232,7 @@ func TestProbeDelayOfAFailingMessageDoublesWhileTheHandlerWorks(t *testing.T) {
 	assert.Equal(t, maxProbeGap, failAgain(t, p, m, now)-now, "without such successes, the usual gap between probes must apply")
 }
 
-func TestProbeDelayLetsOtherMessagesProbeAndEndsOnALaterSuccess(t *testing.T) {
+func TestDelayedRetryLetsOthersProbeAnOutageAndStartsAfterANewSuccess(t *testing.T) {
 	p := New[int](time.Hour, 30*s)
 	m, now := fail(p, 0, 0), 1*s
 	p.Remove(m)

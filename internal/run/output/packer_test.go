@@ -35,7 +35,7 @@ func (in *testInput) pack(p *Packer, n int) (bundles int) {
 	return bundles
 }
 
-func TestPackerKeepsTheOutputsOrderAndKeysOfMessages(t *testing.T) {
+func TestBundlingOutputsEarlyKeepsTheirContentOrderAndKeys(t *testing.T) {
 	in, p := newTestInput(t), new(Packer)
 	for range 3 {
 		in.emit(20)
@@ -57,7 +57,7 @@ func TestPackerKeepsTheOutputsOrderAndKeysOfMessages(t *testing.T) {
 	require.Equal(t, []int{0, 0, 0}, []int{in.Bytes(), in.Awaited(), in.queue.Outputs()})
 }
 
-func TestPackerMakesNoBundleWhileAKeyHasAFailedOutput(t *testing.T) {
+func TestOutputsAreNotBundledEarlyWhileAKeyHasAFailedOutput(t *testing.T) {
 	in, p := newTestInput(t), new(Packer)
 	in.add("out", 1)
 	in.settle(Refused, errors.New("refused"), in.take()...)

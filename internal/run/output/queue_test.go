@@ -69,7 +69,7 @@ func offsets(entries []*Entry) (all []int64) {
 
 // A sequence is a list of entries that are written in order. The keys of a partition share one, and a
 // key gets its own when a write fails.
-func TestOutputKeysShareOneSequenceUntilAWriteFails(t *testing.T) {
+func TestOutputsOfAllKeysAreWrittenInOneOrderUntilAWriteFails(t *testing.T) {
 	in := newTestInput(t)
 	in.add("out", 1, 3, 1, 3)
 	taken := in.take()

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestMeterClassifiesHandlerCallsByDuration(t *testing.T) {
+func TestHandlerIsClassifiedAsQuickShortOrSlowByItsCallDurations(t *testing.T) {
 	for name, c := range map[string]struct {
 		usual    time.Duration
 		waitEach int // one call in so many takes 10 ms
@@ -35,7 +35,7 @@ func TestMeterClassifiesHandlerCallsByDuration(t *testing.T) {
 	}
 }
 
-func TestMeterClassifiesBatchCallsByDurationPerMessage(t *testing.T) {
+func TestBatchHandlerIsClassifiedByItsDurationPerMessage(t *testing.T) {
 	for messages, want := range map[int]Pace{1: Slow, 1000: Quick} {
 		m := NewMeter()
 		for range 3000 {

@@ -117,7 +117,7 @@ func TestOutputsCommitOnceWhicheverTransactionStepFails(t *testing.T) {
 	}
 }
 
-func TestUnknownTransactionOutcomeBlocksOnlyTheUnstablePartition(t *testing.T) {
+func TestUnknownTransactionOutcomeBlocksOnlyPartitionsWithUnstableOffsets(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		a, b := r.start(0), r.start(1)
 		r.on("end", func() error {
@@ -245,7 +245,7 @@ func TestInheritedFinishedRangesTakeNoCheckpointRoomUntilReached(t *testing.T) {
 	})
 }
 
-func TestOutputsThatTheCheckpointCoversAreDroppedUnlessTruncationIsProved(t *testing.T) {
+func TestCheckpointedOutputsAreWrittenAgainOnlyIfTheInputWasTruncated(t *testing.T) {
 	for end, want := range map[int64][]string{100: {"0/0"}, 5: {"0/0", "0/5"}} {
 		withFixture(t, func(r *fixture) {
 			r.do(func() { r.epochEnd.Err = kafka.ErrNotLeader })

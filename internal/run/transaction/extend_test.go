@@ -56,7 +56,7 @@ func (r *queueFixture) commits() *[]int {
 	return &sizes
 }
 
-func TestOpenTransactionIsExtendedOnlyIfManyOutputsArrive(t *testing.T) {
+func TestOpenTransactionTakesNewOutputsOnlyIfManyArrive(t *testing.T) {
 	for more, want := range map[int64][]int{200: {100, 200}, plenty: {100 + plenty}} {
 		withQueueFixture(t, progress.Set{}, func(r *queueFixture) {
 			commits := r.commits()
@@ -68,7 +68,7 @@ func TestOpenTransactionIsExtendedOnlyIfManyOutputsArrive(t *testing.T) {
 	}
 }
 
-func TestTransactionExtensionFillsTheLastWriteRequest(t *testing.T) {
+func TestOutputsAddedToAnOpenTransactionShareItsLastWriteRequest(t *testing.T) {
 	withQueueFixture(t, progress.Set{}, func(r *queueFixture) {
 		r.do(func() { r.afterTake = func() { r.enqueue(100, 100+plenty, 1) } })
 		r.emit(0, 100, 1)
@@ -90,7 +90,7 @@ func TestASteadyStreamDoesNotKeepATransactionOpen(t *testing.T) {
 	})
 }
 
-func TestTransactionExtensionKeepsWrittenMessagesInTheCheckpoint(t *testing.T) {
+func TestOpenTransactionTakesOnlyTheNewOutputsThatFitInItsCheckpoint(t *testing.T) {
 	withQueueFixture(t, progress.Set{}, func(r *queueFixture) {
 		r.source.committer.limitMetadata(4 * txn.MinMetadata)
 		commits := r.commits()
@@ -101,7 +101,7 @@ func TestTransactionExtensionKeepsWrittenMessagesInTheCheckpoint(t *testing.T) {
 	})
 }
 
-func TestTransactionIsNotExtendedAcrossALeaderElection(t *testing.T) {
+func TestOpenTransactionTakesNoNewOutputsAfterALeaderElection(t *testing.T) {
 	withQueueFixture(t, progress.Set{}, func(r *queueFixture) {
 		commits := r.commits()
 		r.on("write", func() error {
@@ -115,7 +115,7 @@ func TestTransactionIsNotExtendedAcrossALeaderElection(t *testing.T) {
 	})
 }
 
-func TestTransactionRetriedAfterARefusedOutputIsNotExtended(t *testing.T) {
+func TestTransactionRetriedAfterARefusedOutputTakesNoNewOutputs(t *testing.T) {
 	withQueueFixture(t, progress.Set{}, func(r *queueFixture) {
 		commits := r.commits()
 		r.do(func() { r.refuse["0/0"] = kafka.ErrTooLarge })
@@ -126,7 +126,7 @@ func TestTransactionRetriedAfterARefusedOutputIsNotExtended(t *testing.T) {
 }
 
 // Each round picks random sizes of outputs and bursts, a random network speed, and random failures.
-func TestExtendedTransactionsCommitOnceUnderRandomFailures(t *testing.T) {
+func TestOutputsAddedToOpenTransactionsCommitOnceUnderRandomFailures(t *testing.T) {
 	for seed := range rounds.Count(40, 4) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			withQueueFixture(t, progress.Set{}, func(r *queueFixture) { runRandomExtensions(r, rand.New(rand.NewPCG(seed, 0))) })

@@ -99,7 +99,7 @@ func (r *fixture) do(f func()) {
 
 // pass advances virtual time. The test may then read the fixture's fields until it acts again.
 func (r *fixture) pass(d time.Duration) {
-	r.do(func() {}) // orders those reads before whatever happens next
+	r.do(func() {}) // taking the lock orders the test's earlier reads before whatever happens next
 	time.Sleep(d)
 	synctest.Wait()
 }
@@ -125,7 +125,7 @@ func (r *fixture) checkpoint(partition int32) progress.Set {
 	return c.Set
 }
 
-// The brokers.
+// The following methods fake the brokers.
 
 func (r *fixture) Throttle() time.Duration { return 0 }
 
@@ -241,7 +241,7 @@ func (r *fixture) Fence(_ context.Context, id string, _ time.Duration) (err erro
 	return err
 }
 
-// The group. These methods need mu, unless the Committer is idle.
+// The following methods fake the group. They need mu, unless the Committer is idle.
 
 func (r *fixture) append(author lease.InstanceID, rec lease.Record) {
 	rec.Offset, rec.Instance, rec.Seq = r.log.World().Last()+1, author, 1
@@ -294,7 +294,7 @@ func (r *fixture) LeaseValid() (valid bool) {
 	return valid
 }
 
-// The runner.
+// The following methods fake the runner.
 
 type claim struct {
 	*output.Input
@@ -378,7 +378,7 @@ func (r *fixture) Settle(entries []*output.Entry) {
 	})
 }
 
-// The reporter.
+// The following methods fake the reporter.
 
 func (r *fixture) Emit(logrus.Level, event.Event)                    {}
 func (r *fixture) Log(logrus.Level, string)                          {}

@@ -50,7 +50,7 @@ func TestTransactionOutOfTimeCommitsWhatItWroteOfEachPartition(t *testing.T) {
 	})
 }
 
-func TestCheckpointsSentBesideAFailedWriteAreNotCommitted(t *testing.T) {
+func TestCheckpointIsNotCommittedIfAConcurrentOutputWriteFails(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		a := r.start(0)
 		r.do(func() { r.writeTakesPerByte = 100 * time.Nanosecond })
@@ -68,7 +68,7 @@ func TestCheckpointsSentBesideAFailedWriteAreNotCommitted(t *testing.T) {
 	})
 }
 
-func TestBacklogWritesButDelaysCheckpointsUntilTheLastCommitIsVisible(t *testing.T) {
+func TestNextTransactionWritesOnlyOutputsUntilTheLastCommitIsVisible(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		a := r.start(0)
 		r.on("end", func() error {
@@ -87,7 +87,7 @@ func TestBacklogWritesButDelaysCheckpointsUntilTheLastCommitIsVisible(t *testing
 
 // After a transaction with a backlog, the Committer overlaps the requests of the next one; see
 // overlap.go. It then calls Resume.
-func TestBacklogModeEndsAfterIdleTimeAndNotAfterOneEmptyRound(t *testing.T) {
+func TestTransactionsKeepOverlappingAfterABriefPauseButNotALongOne(t *testing.T) {
 	for pause, resumes := range map[time.Duration]int{idlePoll / 2: 1, settled: 0} {
 		withFixture(t, func(r *fixture) {
 			a := r.start(0)

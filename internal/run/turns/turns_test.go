@@ -47,7 +47,7 @@ func TestRetriesThatRunAloneWaitOnlyOnceForRunningCalls(t *testing.T) {
 	assert.True(t, l.Admits(Any))
 }
 
-func TestRetriesLimitedToAFewRunBesideOrdinaryCalls(t *testing.T) {
+func TestRetriesWithTheirOwnConcurrencyLimitRunBesideOrdinaryCalls(t *testing.T) {
 	l := New[string](2)
 	for _, m := range []string{"a", "b", "c"} {
 		l.Join(m, Few)

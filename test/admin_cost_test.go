@@ -33,7 +33,7 @@ func (b *testEnv) padShard() (end int64, oldFetches *atomic.Int32) {
 	return records, oldFetches
 }
 
-func TestAdminSearchesOldRecordsOnce(t *testing.T) {
+func TestAdminReadsOldCoordinationRecordsOnlyOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		admin, ctx := b.admin(), within(t, time.Minute)

@@ -36,7 +36,7 @@ func (b *testEnv) hideGroups() {
 	b.AppendRecords(wire.AppendRecord(nil, &index))
 }
 
-func TestAdminFindsAGroupThatAWrongIndexHides(t *testing.T) {
+func TestAdminFindsAGroupThatIsMissingFromTheShardIndex(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b, ctx := newEnv(t, "t"), within(t, time.Minute)
 		b.admin()
@@ -60,7 +60,7 @@ func TestAdminFindsAGroupThatAWrongIndexHides(t *testing.T) {
 	})
 }
 
-func TestAdminDiscardsRecordsThatALaterGapVoids(t *testing.T) {
+func TestAdminDropsCachedStateIfALaterRecordDeclaresAGapInTheHistory(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b, ctx := newEnv(t, "t"), within(t, time.Minute)
 		b.SkipAudit = "a gap voids records"
@@ -83,7 +83,7 @@ func TestAdminDiscardsRecordsThatALaterGapVoids(t *testing.T) {
 	})
 }
 
-func TestAdminStateIsCurrentAfterALongSearch(t *testing.T) {
+func TestAdminStateIsCurrentAfterALongSearchOfTheCoordinationTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.marshaler("lives")
@@ -102,7 +102,7 @@ func TestAdminStateIsCurrentAfterALongSearch(t *testing.T) {
 	})
 }
 
-func TestAdminForgetsARecreatedTopic(t *testing.T) {
+func TestAdminForgetsGroupsWhenTheCoordinationTopicIsRecreated(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b, ctx := newEnv(t, "t"), within(t, time.Minute)
 		admin := b.admin()
@@ -135,7 +135,7 @@ func TestAdminCommandDoesNotResetAStoppedGroup(t *testing.T) {
 	})
 }
 
-func TestAdminSuggestsNamesWithoutReadingBusyShards(t *testing.T) {
+func TestAdminSuggestsGroupNamesWithoutReadingBusyShards(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b, shard := newEnv(t, "t"), lease.ShardOf(testGroup)
 		b.SkipAudit = "the shard is padded with junk"

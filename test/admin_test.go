@@ -49,7 +49,7 @@ func changeNames(changes []marshal.OwnershipChange) (names []string) {
 	return names
 }
 
-func TestAdminHistoryAndPastState(t *testing.T) {
+func TestAdminHistoryListsOwnerChangesAndStateAtReturnsPastState(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.admin()
@@ -145,7 +145,7 @@ func TestAdminStartsAtTheLatestSnapshot(t *testing.T) {
 	})
 }
 
-func TestAdminWhyFindsAnOldBacklog(t *testing.T) {
+func TestAdminWhyReportsAPartitionAsBehindIfItsNextMessageIsOld(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		admin := b.admin()
@@ -161,7 +161,7 @@ func TestAdminWhyFindsAnOldBacklog(t *testing.T) {
 	})
 }
 
-func TestAdminPauseFailsIfTheOwnerIsTooOld(t *testing.T) {
+func TestAdminPauseFailsIfTheOwnerRunsAnOlderRelease(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		admin := b.admin()
@@ -252,7 +252,7 @@ func TestAdminSeesThePartitionsOfADrainedWholeTopicOwner(t *testing.T) {
 	})
 }
 
-func TestAdminSuggestsAGroupOnASlowBroker(t *testing.T) {
+func TestAdminSuggestsASimilarGroupNameEvenIfTheBrokerIsSlow(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		admin, typo := b.admin(), testGroup+"x"

@@ -123,7 +123,7 @@ func TestAnAdvertisedAddressThatWorksIsNotBlamed(t *testing.T) {
 	})
 }
 
-func TestMissingCoordinatorOnSmallClusterHintsAtReplicationFactor(t *testing.T) {
+func TestMissingCoordinatorErrorHintsAtReplicationFactorOnASmallCluster(t *testing.T) {
 	for brokers := 1; brokers <= 3; brokers++ {
 		simulateSubtest(t, fmt.Sprint(brokers), func(t *testing.T) {
 			b := newEnvWith(t, testutil.WithBrokers(brokers))
@@ -232,7 +232,7 @@ func readSlowly(t *testing.T, c *marshal.Consumer, each time.Duration) {
 	t.Cleanup(func() { c.Terminate(true); loop.Wait() })
 }
 
-func TestDiagnosisOfWorkersThatKeepExitingAtOneMessage(t *testing.T) {
+func TestDiagnosisReportsWorkersThatKeepExitingAtTheSameMessage(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		b.oldBacklog(1, 100)
@@ -263,7 +263,7 @@ func TestDiagnosisOfWorkersThatKeepExitingAtOneMessage(t *testing.T) {
 	})
 }
 
-func TestDiagnosisOfPartitionsThatWaitForASlowLoop(t *testing.T) {
+func TestDiagnosisSaysThatPartitionsAreWaitingForASlowReadLoop(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.oldBacklog(24, 200)

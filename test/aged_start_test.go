@@ -20,8 +20,8 @@ import (
 
 var startRecords = flag.Int("start-records", 60_000, "the records in an old shard; a week of 10 busy workers has 6,000,000")
 
-// indexedStart is the most bytes that a starting worker may download from a shard that has an index and
-// little traffic.
+// maxIndexedStartBytes is the most bytes that a starting worker may download from a shard that has an
+// index and little traffic.
 const maxIndexedStartBytes = 3_000_000
 
 // oldShard is the test group's partition of the coordination topic. The group shares it with
@@ -82,10 +82,10 @@ func (s *oldShard) start(link *testenv.Link, group string, options ...marshal.Op
 	return w
 }
 
-// index runs a worker of another group, which leaves an index behind.
+// index starts and stops a worker of another group. That worker writes an index of the shard.
 func (s *oldShard) index() { s.start(s.fastLink(), s.others[0]).stop() }
 
-// runAndPause runs the test group, which commits offsets to Kafka, and leaves it with a pause.
+// runAndPause runs the test group, which commits offsets to Kafka, and stops it with a group pause in effect.
 func (s *oldShard) runAndPause() {
 	s.ProduceNumbered("t", 4, 0, 1)
 	w := s.start(s.fastLink(), testGroup)
@@ -118,7 +118,7 @@ func TestANewGroupReadsAnOldShardOnce(t *testing.T) {
 	})
 }
 
-func TestStartupSearchOfALongShard(t *testing.T) {
+func TestStartupSearchOfALongShardAvoidsRereadingRecords(t *testing.T) {
 	for name, test := range rounds.Cases(t, map[string]func(*testing.T){
 		"the user's limit":  searchStopsAtDeadlineAndNextSearchReadsLess,
 		"retention":         retentionDoesNotRestartASearch,
@@ -172,7 +172,7 @@ func joinOnBusyShardReadsOnlyBackToItsSnapshot(t *testing.T) {
 	assert.Less(t, s.start(s.fastLink(), testGroup).bytes, 20e6)
 }
 
-func TestStartsInAnIndexedShardAreCheap(t *testing.T) {
+func TestWorkerStartsInAnIndexedShardDownloadLittle(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		s := newOldShard(t)
 		s.runAndPause()
@@ -201,7 +201,7 @@ func TestStartsInAnIndexedShardAreCheap(t *testing.T) {
 	})
 }
 
-func TestStartIsImmediateWithOldRecordsAndNoBase(t *testing.T) {
+func TestWorkerStartsAtOnceOnAnIdleTruncatedShardWithoutASnapshot(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		s := newOldShard(t)
 		owner := s.NewFakeMember(1)

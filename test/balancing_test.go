@@ -275,7 +275,7 @@ func TestStrictOrderingResumesAfterRepeatedClaimLoss(t *testing.T) {
 		b.ProduceNumbered("t", 3, 0, rounds+2)
 		m := b.marshaler("a", marshal.WithLease(ttl, 0))
 		c := b.consumer(m, marshal.ConsumerOptions{StrictOrdering: true, CommitInterval: 10 * time.Millisecond}, "t")
-		q := b.marshaler("b", unhurried) // This member evicts a, and subscribes to another topic.
+		q := b.marshaler("b", unhurried) // Member b evicts member a, and subscribes to another topic.
 		b.consumer(q, marshal.ConsumerOptions{}, "u")
 		ctx := within(t, 4*patience)
 		take := func() map[int32]*marshal.Message { // returns one message from each partition
@@ -292,7 +292,7 @@ func TestStrictOrderingResumesAfterRepeatedClaimLoss(t *testing.T) {
 			lost := listen(t, c)
 			held := take()
 			out := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Cut})
-			for _, msg := range held { // b's state may still show the eviction of the last round
+			for _, msg := range held { // Wait on the messages, because member b's state may still show the previous round's eviction.
 				eventually(t, "the message's claim to be lost", func() bool { return msg.Context().Err() != nil })
 			}
 			out.Remove()
@@ -312,7 +312,7 @@ func TestStrictOrderingResumesAfterRepeatedClaimLoss(t *testing.T) {
 			}
 			require.NoError(t, c.Flush(ctx), "without a Flush, committed messages are redelivered after the next loss")
 		}
-		for p, msg := range take() { // These follow the offsets that the last round committed.
+		for p, msg := range take() { // These messages follow the offsets that the last round committed.
 			assert.Positive(t, msg.Offset, "partition %d must have advanced", p)
 		}
 	})

@@ -200,7 +200,7 @@ func TestRunBatchDeadLettersOnlyTheBadRowAndReplaysIt(t *testing.T) {
 	}
 }
 
-func TestRunBatchCollectsATrickleAcrossPartitions(t *testing.T) {
+func TestRunBatchCombinesSlowTrafficOfManyPartitionsIntoOneBatchPerWait(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const partitions, n, wait = 12, 600, time.Second
 		b := newEnvWith(t, testutil.WithTopic("t", partitions))
@@ -299,7 +299,7 @@ func TestRunBatchRejectsInvalidArguments(t *testing.T) {
 	})
 }
 
-func TestRunBatchSpansClaimsAndEachMessageHasItsToken(t *testing.T) {
+func TestRunBatchMixesPartitionsAndEachMessageKeepsItsFencingToken(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u")
 		for _, topic := range []string{"t", "u"} {

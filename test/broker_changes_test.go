@@ -23,8 +23,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// The leaders move again as soon as the messages produced around the previous move have been read,
-// which is quicker than moving them on a timer. The other cases change the leaders in other ways.
+// The partition leaders change repeatedly, in a different way in each case. Each change comes as soon
+// as the messages produced around the previous one have been read, which is quicker than using a timer.
 func TestLeaderChangesLoseNoClaimOrMessage(t *testing.T) {
 	shard := lease.ShardOf(testGroup)
 	move := func(r *checkedRun, to int32) {
@@ -232,9 +232,9 @@ func TestLeaderlessShardStopsOnlyItsOwnGroups(t *testing.T) {
 	})
 }
 
-// In the first case the group coordinator moves every 100 ms, and one broker stops. In the second it
-// returns one error after another. In the third there is no coordinator, which the members do not need
-// to agree on ownership.
+// No offset is lost if the group coordinator moves every 100 ms while a broker stops, if it returns one
+// error after another, or if there is no coordinator. The members do not need a coordinator to agree on
+// ownership.
 func TestCoordinatorChangesLoseNoOffset(t *testing.T) {
 	for name, s := range map[string]struct {
 		disturb func(r *checkedRun, i int)
@@ -332,7 +332,7 @@ func TestPartitionMissingFromFetchResponsesRecovers(t *testing.T) {
 
 // The partitions that a worker had before the upgrade have no topic ID, and those that it gains have one. Each of
 // its heartbeats then needs two records.
-func TestAWorkerRecordsAllPartitionsAfterAnUpgradeAddsTopicIDs(t *testing.T) {
+func TestHeartbeatsRecordEveryOffsetAfterABrokerUpgradeAddsTopicIDs(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const partitions, pace = 4, 900 * time.Millisecond // Every heartbeat has a new offset for every partition.
 		defaultLease := marshal.WithLease(10*time.Second, 0)

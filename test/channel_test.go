@@ -49,7 +49,7 @@ func TestConsumeChannelDeliversEachMessageOnceInOrder(t *testing.T) {
 			b.ProduceNumbered("t", partitions, 0, each)
 			c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
 			var disturbing sync.WaitGroup
-			disturb := make(chan struct{}, 1) // not a timer, because the fake clock stops while messages flow
+			disturb := make(chan struct{}, 1) // A channel triggers the pauses, because a timer would not fire: the fake clock stops while messages flow.
 			disturbing.Go(func() {
 				for range disturb {
 					p := int32(rand.IntN(partitions))

@@ -113,7 +113,7 @@ func TestPartitionsNotYieldedByClaimsAreDeliveredNormally(t *testing.T) {
 	})
 }
 
-func TestClaimDrainingAndContextFollowAHandover(t *testing.T) {
+func TestHandoverClosesClaimDrainingAndThenCancelsClaimContext(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -201,14 +201,14 @@ func TestCancelledDrainResumesClaimWithNewDrainingChannel(t *testing.T) {
 	})
 }
 
-func TestReleaseOfAConsumersClaimGoesToAnotherMember(t *testing.T) {
+func TestClaimReleaseMovesAConsumersPartitionToAnotherMember(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m1, m2 := b.marshaler("a"), b.marshaler("b")
 		c1 := b.consumer(m1, marshal.ConsumerOptions{DrainTimeout: time.Minute}, "t")
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
 		eventually(t, "each member to own two partitions", func() bool { return claimCount(m1) == 2 && claimCount(m2) == 2 })
-		b.ProduceNumbered("t", 4, 0, 10) // Not earlier: the first member briefly owns every partition, and would read these.
+		b.ProduceNumbered("t", 4, 0, 10) // Produce only now, because the first member briefly owns every partition and would have read these messages.
 		claim := nextClaim(t, c1)
 		ms := take(t, claim, 8) // all in flight
 		released := time.Now()

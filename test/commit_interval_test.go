@@ -50,7 +50,7 @@ func (w pacedWorker) heartbeats(d time.Duration) (n int) {
 	return n
 }
 
-func TestCommitIntervalPacesEveryWayToConsume(t *testing.T) {
+func TestCommitIntervalLimitsOffsetWritesInEveryConsumingAPI(t *testing.T) {
 	run := func(failing int64) func(context.Context, *marshal.Consumer) {
 		return func(ctx context.Context, c *marshal.Consumer) {
 			_ = c.Run(ctx, func(_ context.Context, m *marshal.Message) error {

@@ -244,7 +244,7 @@ func TestConcurrentCommitsAndFlushesNeverLowerTheOffset(t *testing.T) {
 		for range 4 {
 			flushers.Go(func() {
 				for done.Err() == nil {
-					_ = c.Flush(done) // the last one may be cut short
+					_ = c.Flush(done) // the last Flush may be cancelled
 				}
 			})
 		}
@@ -254,12 +254,12 @@ func TestConcurrentCommitsAndFlushesNeverLowerTheOffset(t *testing.T) {
 			work <- msg
 		}
 
-		// The rest is committed while a heartbeat and a commit to Kafka get no response.
+		// The remaining messages are committed while a heartbeat and a commit to Kafka get no response.
 		rest := fetchUncommitted(t, c, 200)
 		heartbeats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Freeze})
 		commits := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Freeze})
 		began := time.Now()
-		work <- rest[0] // moves an offset
+		work <- rest[0] // advances a committed offset, which triggers both requests
 		require.NoError(t, errors.Join(heartbeats.Wait(ctx, 1), commits.Wait(ctx, 1)))
 		for _, msg := range rest[1:] {
 			work <- msg

@@ -151,7 +151,7 @@ func TestCommitFinishesExactlyItsMessages(t *testing.T) {
 	}
 }
 
-func TestCommitWithALostClaimAmongLiveOnes(t *testing.T) {
+func TestLostClaimFailsAWholeBatchCommitButOnlyPartOfCommitMessages(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		_, c, ms := twoPartitionsInFlight(t)
 		ctx := within(t, patience)
@@ -181,7 +181,7 @@ func TestConcurrentBatchCommitsInOppositeOrdersDoNotDeadlock(t *testing.T) {
 	})
 }
 
-func TestCommitMessagesThroughAnotherMarshaler(t *testing.T) {
+func TestCommitMessagesAcceptsAMessageFromAnotherMarshaler(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b, c, ms := twoPartitionsInFlight(t)
 		other := b.consumer(b.marshaler("b", longLease), marshal.ConsumerOptions{}, "u")

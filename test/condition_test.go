@@ -36,7 +36,7 @@ func awaitCondition(t *testing.T, state func() marshal.State, partition int32, k
 	return found
 }
 
-func TestConditionsOfAChannelConsumerReachALateObserver(t *testing.T) {
+func TestLateObserverSeesThePartitionConditionsOfAChannelConsumer(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 1, 0, 10)
@@ -68,7 +68,7 @@ func TestConditionsOfAChannelConsumerReachALateObserver(t *testing.T) {
 	})
 }
 
-func TestConditionOfAnApplicationThatNeverReads(t *testing.T) {
+func TestStateShowsConditionUnreadUntilTheApplicationReads(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)
@@ -81,7 +81,7 @@ func TestConditionOfAnApplicationThatNeverReads(t *testing.T) {
 	})
 }
 
-func TestConditionsUnderRunHoldNoMessageContents(t *testing.T) {
+func TestPartitionConditionsReportedByRunContainNoMessageContents(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const secret = "alice@example.com"
 		b := newEnv(t, "t")
@@ -128,7 +128,7 @@ func TestConditionsUnderRunHoldNoMessageContents(t *testing.T) {
 	})
 }
 
-func TestConditionsOfPartitionsThatCannotBeRead(t *testing.T) {
+func TestStateShowsConditionsForUnstartedAndOutOfRangePartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.SetOffset("t", 1, 500)
@@ -153,7 +153,8 @@ func TestHealthyMemberWritesNoConditions(t *testing.T) {
 		eventually(t, "all messages", func() bool { return read.count() == 20 })
 		from := len(b.Records())
 
-		// By the time that another member reports, this one would have too.
+		// Wait until a second member reports a condition. By then the healthy member would have
+		// reported any of its own.
 		b.ProduceNumbered("u", 1, 0, 1)
 		b.consumer(b.process("b", testGroup, 10*time.Second), marshal.ConsumerOptions{}, "u")
 		awaitCondition(t, m.State, 0, marshal.ConditionUnread)
@@ -165,7 +166,7 @@ func TestHealthyMemberWritesNoConditions(t *testing.T) {
 	})
 }
 
-func TestConditionOfAPartitionOnAnUnreachableBroker(t *testing.T) {
+func TestStateShowsConditionFailedWhileAPartitionsBrokerIsUnreachable(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithBrokers(2), testutil.WithTopic("t", 1))
 		m := b.process("a", testGroup, 10*time.Second)

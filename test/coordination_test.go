@@ -169,7 +169,7 @@ func TestExtraCoordinationTopicPartitionsChangeNothing(t *testing.T) {
 	})
 }
 
-func TestInvisibleTailOfShardDoesNotBlockJoining(t *testing.T) {
+func TestJoinSucceedsIfTheLastOffsetsOfTheShardHoldNoGroupRecords(t *testing.T) {
 	shard := lease.ShardOf(testGroup)
 	for name, hide := range map[string]func(b *testEnv, first *marshal.Marshaler){
 		"a commit marker": func(b *testEnv, _ *marshal.Marshaler) {
@@ -207,14 +207,14 @@ func TestInvisibleTailOfShardDoesNotBlockJoining(t *testing.T) {
 			var wg sync.WaitGroup
 			b.t.Cleanup(func() { cancel(); wg.Wait() })
 			wg.Go(func() {
-				for ctx.Err() == nil { // 2,000 a second
+				for ctx.Err() == nil { // writes 2,000 records a second
 					_, _ = b.Produce(marshal.MarshalTopic, shard, slices.Repeat([]testutil.Message{testutil.Text("of another group")}, 20)...)
 					clock.Sleep(ctx, 10*time.Millisecond)
 				}
 			})
 		},
 	} {
-		for _, alone := range []bool{false, true} { // If alone, no live member writes a record after the invisible tail.
+		for _, alone := range []bool{false, true} { // If alone is set, no live member writes a record after the offsets that hold no group records.
 			if alone && name == "a truncated start" {
 				continue // This case waits for the longest lease; see TestJoinAfterRetentionWithoutMembersStartsAtKafkaOffsets.
 			}

@@ -374,7 +374,7 @@ func TestARecreatedCoordinationTopicEndsEveryClaim(t *testing.T) {
 			require.Fail(t, "the claim did not end")
 		}
 		require.ErrorIs(t, held.Commit(), marshal.ErrClaimLost)
-		c.Terminate(true) // Otherwise a rejoins after its lease, and may claim the partition before b.
+		c.Terminate(true) // Otherwise member a rejoins after its lease, and may claim the partition before member b.
 		again, err := b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t").FetchMessage(ctx)
 		require.NoError(t, err)
 		assert.EqualValues(t, 3, again.Offset, "want Kafka's offset, because the new topic has none")

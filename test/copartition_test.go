@@ -46,7 +46,7 @@ func awaitSets(t *testing.T, sets, partitions int, members ...*marshal.Marshaler
 	})
 }
 
-func TestCoPartitionThroughJoinsExitsKillsAndSeeks(t *testing.T) {
+func TestCoPartitionKeepsSetsTogetherThroughJoinsExitsKillsAndSeeks(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const partitions = 12
 		var readers sync.WaitGroup
@@ -190,7 +190,7 @@ func TestCoPartitionReportsConflictsAndRecovers(t *testing.T) {
 	})
 }
 
-func TestCoPartitionFollowsGrowthAndATopicPattern(t *testing.T) {
+func TestCoPartitionPicksUpNewPartitionsAndTopicsThatMatchThePattern(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newCoPartitionEnv(t, 2)
 		m, other, o := b.marshaler("a", noEviction), b.marshaler("b", noEviction), coPartition
@@ -220,7 +220,7 @@ func TestCoPartitionFollowsGrowthAndATopicPattern(t *testing.T) {
 	})
 }
 
-func TestCoPartitionMovesAPoisonedSetOnce(t *testing.T) {
+func TestCoPartitionMovesASetWithAPoisonMessageOnlyOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newCoPartitionEnv(t, 3)
 		o := coPartition

@@ -38,7 +38,7 @@ func awaitProblems(t *testing.T, admin *marshal.Admin, codes ...string) (s marsh
 	return s
 }
 
-func TestDiagnosisOfAWorkerThatCannotHandleItsMessages(t *testing.T) {
+func TestDiagnosisReportsOneErrorIfTheHandlerFailsEveryMessage(t *testing.T) {
 	down := errors.New("connection refused")
 	for name, c := range map[string]struct {
 		result                  error
@@ -67,7 +67,7 @@ func TestDiagnosisOfAWorkerThatCannotHandleItsMessages(t *testing.T) {
 	}
 }
 
-func TestDiagnosisOfABacklogThatMoreWorkersCannotHelp(t *testing.T) {
+func TestDiagnosisDoesNotAdviseMoreWorkersIfTheyCannotReduceTheBacklog(t *testing.T) {
 	for code, c := range map[string]struct {
 		result  error
 		options marshal.RunOptions
@@ -94,7 +94,7 @@ func TestDiagnosisOfABacklogThatMoreWorkersCannotHelp(t *testing.T) {
 	}
 }
 
-func TestDiagnosisOfASinkBetweenFlushes(t *testing.T) {
+func TestDiagnosisRatesUncommittedMessagesOfABufferingSinkAsInfo(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 5)

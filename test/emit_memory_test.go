@@ -13,7 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestRunBatchBoundsRefusedOutputsOnManyPartitions(t *testing.T) {
+func TestRunBatchLimitsTheMemoryOfUnwritableOutputsOnManyPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const partitions, each = 50, 40
 		b := newEnvWith(t, testutil.WithTopic("t", partitions))

@@ -80,7 +80,7 @@ func (b *testEnv) failOut(err *kerr.Error) *kfake.FaultHandle {
 	return b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "out", Err: err, Count: -1})
 }
 
-func TestEmitKeepsACopyInATestMessage(t *testing.T) {
+func TestEmitOnATestMessageStoresACopyOfTheOutput(t *testing.T) {
 	for _, m := range []*marshal.Message{{}, marshal.NewTestMessage(sarama.ConsumerMessage{}, 1)} {
 		assert.Empty(t, m.Emitted())
 		key, header := []byte("k"), &sarama.RecordHeader{Key: []byte("h"), Value: []byte("v")}

@@ -151,7 +151,7 @@ func TestEventsReportSuspensionAndEviction(t *testing.T) {
 		m := b.marshaler("a", marshal.WithLease(time.Second, 0))
 		_, own := b.listenedConsumer(t, m, marshal.ConsumerOptions{}, "t")
 		eventually(t, "claims", func() bool { return len(own.of(marshal.ClaimStarted)) == 4 })
-		b.marshaler("b", unhurried) // This member evicts a.
+		b.marshaler("b", unhurried) // Member b evicts member a.
 		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Cut})
 		suspended := own.wait(t, marshal.HandOutSuspended)
 		assert.Equal(t, "a", suspended.Client)

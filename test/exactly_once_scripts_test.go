@@ -32,7 +32,7 @@ var onceScripts = map[rule.Rule]struct {
 	rule.LostMark:     {seekBeforeAnOldSnapshot, []int64{0, 1, 0, 1, 2}},
 }
 
-func TestExactlyOnceRulesHold(t *testing.T) {
+func TestExactlyOnceCommitsTheRightOutputsInScriptedRaces(t *testing.T) {
 	for r, script := range onceScripts {
 		simulateSubtest(t, r.String(), func(t *testing.T) {
 			b := onceEnv(t)

@@ -152,7 +152,7 @@ func TestExactlyOnceNeedsRunAndRecentBrokers(t *testing.T) {
 	})
 }
 
-func TestExactlyOnceWithRunBatchAndTwoConsumersOfOneMarshaler(t *testing.T) {
+func TestExactlyOnceHoldsForRunAndRunBatchOnOneMarshaler(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := onceEnv(t, cycleKeys(100, 7)...)
 		b.CreateFilled("u", 100)
@@ -174,7 +174,7 @@ func TestExactlyOnceWithRunBatchAndTwoConsumersOfOneMarshaler(t *testing.T) {
 	})
 }
 
-func TestExactlyOnceWithAFailingKeyAHandoverAndAKill(t *testing.T) {
+func TestExactlyOnceHoldsThroughAFailingKeyAHandoverAndAKill(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const partitions, stages, perStage = 2, 4, 2500 // the integration test has 100,000 messages
 		b := newEnvWith(t, testutil.WithTopic("t", partitions), testutil.WithTopic("out", 1))
@@ -245,7 +245,7 @@ func TestExactlyOnceFencesAWorkerThatDiedInATransaction(t *testing.T) {
 	})
 }
 
-func TestExactlyOnceKeepsRangesAcrossAnElection(t *testing.T) {
+func TestExactlyOnceKeepsFinishedRangesAcrossALeaderElection(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithBrokers(2), testutil.WithTopic("t", 1), testutil.WithTopic("out", 1))
 		b.dieWithRanges()
@@ -260,7 +260,7 @@ func TestExactlyOnceKeepsRangesAcrossAnElection(t *testing.T) {
 	})
 }
 
-func TestExactlyOnceAfterEachKindOfSeek(t *testing.T) {
+func TestExactlyOnceRepeatsOutputsOnlyAfterASeekOrOffsetReset(t *testing.T) {
 	seek := func(b *testEnv) { require.NoError(b.t, b.marshaler("tool").Seek(within(b.t, patience), "t", 0, 0)) }
 	reset := func(b *testEnv) { b.SetOffset("t", 0, 0) }
 	forget := func(b *testEnv) { require.NoError(b.t, b.RecreateTopic(marshal.MarshalTopic, lease.Shards, nil)) }
@@ -339,7 +339,7 @@ func TestExactlyOnceNamesARefusedOutputAndSkipFreesItsKey(t *testing.T) {
 	})
 }
 
-func TestExactlyOnceHoldsASkippedKeyUntilItsTransactionHasEnded(t *testing.T) {
+func TestExactlyOnceBlocksASkippedMessagesKeyUntilItsTransactionEnds(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := onceEnv(t)
 		w, admin := b.runWorker("a", once, marshal.RunOptions{}, emitOffset), b.admin()
@@ -386,7 +386,7 @@ func TestExactlyOnceWritesADeadLetterInTheTransactionAndReplaysIt(t *testing.T) 
 	})
 }
 
-func TestTurningExactlyOnceOnAndOff(t *testing.T) {
+func TestTurningExactlyOnceOnAndOffLosesAndRepeatsNoOutput(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := onceEnv(t)
 		var w *runWorker

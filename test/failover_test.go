@@ -150,7 +150,7 @@ func TestFailoverNeedsNoResponseFromTheLostCluster(t *testing.T) {
 	})
 }
 
-func TestFailoverWorksWhicheverMirrorBrokersTheNamesResolveTo(t *testing.T) {
+func TestFailoverWorksWhicheverMirrorBrokersTheDNSNamesResolveTo(t *testing.T) {
 	const partitions = 6
 	for _, nodes := range [][]int{{0, 0, 0}, {1, 2, 0}} {
 		simulateSubtest(t, fmt.Sprint(nodes), func(t *testing.T) {
@@ -197,7 +197,7 @@ func TestFailoverCarriesNoOutputOrProducerIDToTheMirror(t *testing.T) {
 			for _, topic := range []string{"out", "dead"} {
 				f.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: topic, Err: kerr.RequestTimedOut, Count: -1})
 			}
-			f.ProduceNumbered("t", 1, 600, 50) // their outputs are still being retried at the failover
+			f.ProduceNumbered("t", 1, 600, 50) // the outputs of these messages are still being retried at the failover
 			time.Sleep(time.Second)
 			f.CopyOffsets(f.name.B, testGroup+".marshal-txn", -450)
 			f.failOver()
@@ -250,7 +250,7 @@ func TestCallsThatWaitDuringAFailoverChangeNothingOnTheMirror(t *testing.T) {
 		require.NoError(t, claim.Progress(t.Context(), 510))
 		f.WaitCommitted("t", 0, 510)
 		f.Faults().Add(testutil.Fault{Client: "follower", Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Cut})
-		require.NoError(t, claim.Release(t.Context(), 520)) // its final offset stays queued
+		require.NoError(t, claim.Release(t.Context(), 520)) // the claim's final offset stays queued
 
 		f.Faults().Add(testutil.Fault{Client: "follower", Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Cut})
 		errs := make(chan error, 3)

@@ -73,7 +73,7 @@ func TestLateRecordsOfAFormerOwnerChangeNothing(t *testing.T) {
 			if how == "the owner was evicted" {
 				l.a.TTL = lease.MinTTL
 			}
-			// No member may evict a before it has written its offset.
+			// No member may evict member a before a has written its offset.
 			byP := b.Faults().Add(testutil.Fault{Client: "p", Keys: testutil.Writes, Do: testutil.Freeze})
 			byQ := b.Faults().Add(testutil.Fault{Client: "q", Keys: testutil.Writes, Do: testutil.Freeze})
 			l.a.Join("a")
@@ -189,7 +189,7 @@ func TestWorkerDeliversNothingOnceItsLeaseHasExpired(t *testing.T) {
 			w1.log.Note(testutil.Frozen)
 			f.Client = "a"
 			active := r.Faults().Add(f)
-			if name == "writes get no response" { // Its heartbeats arrive, so it keeps its lease.
+			if name == "writes get no response" { // In this case the worker's heartbeats still reach the broker, so it keeps its lease.
 				require.NoError(t, active.Wait(within(t, patience), 1))
 			} else {
 				eventually(t, "the second member to own all partitions", func() bool { return claimCount(m2) == 4 })

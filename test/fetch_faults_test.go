@@ -138,7 +138,7 @@ func TestLeaderChangeDoesNotWaitForTimers(t *testing.T) {
 }
 
 // This test measures the heap, so it is not parallel. It uses real sockets, whose buffers are not on the heap.
-func TestHeldMessagesDoNotPinTheirResponses(t *testing.T) {
+func TestRetainedMessagesDoNotKeepWholeFetchResponsesInMemory(t *testing.T) {
 	const rounds = 40
 	b := newEnvWith(t, testutil.WithTopic("t", 1))
 	for range rounds {

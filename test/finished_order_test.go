@@ -113,12 +113,12 @@ func TestDroppedFinishedRangesDoNotReturnAfterACrash(t *testing.T) {
 			a.crash(m)
 			heal()
 			assert.Equal(t, upTo(10)[2:], a.remaining(a.nextOwner("c", false)))
-			a.Faults().Clear() // lets b terminate
+			a.Faults().Clear() // lets member b terminate
 		})
 	}
 }
 
-func TestRedeliveryWaitsUntilDroppedRangesAreRecorded(t *testing.T) {
+func TestRedeliveryWaitsUntilTheDropOfFinishedRangesIsRecorded(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		a := newRangesOwner(t, withRanges(false))
 		a.m.Terminate()

@@ -248,7 +248,7 @@ func TestSeekDropsOnlyItsOwnPartitionsFinishedRanges(t *testing.T) {
 	})
 }
 
-func TestFinishedRangesSpanGaps(t *testing.T) {
+func TestFinishedRangesWorkAcrossCompactedAndAbortedOffsets(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 6)
@@ -284,7 +284,7 @@ func TestFinishedRangesAreNeitherInFlightNorDownloadedAgain(t *testing.T) {
 	})
 }
 
-func TestFinishedRangesCoverMaxInFlightScatteredMessages(t *testing.T) {
+func TestFinishedRangesStayExactWithMaxInFlightUnfinishedMessages(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithTopic("t", 1))
 		_, err := b.Fill("t", 0, 30_000, 1)

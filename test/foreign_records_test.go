@@ -210,10 +210,10 @@ func TestHostileRecordsOfAnySizeAndShapeAreSkipped(t *testing.T) {
 			nested(1000), nested(900_000), bytes.Repeat([]byte{wire.HeaderMark, wire.FirstVersion}, 400_000),
 		}
 		for range 1000 {
-			junk = append(junk, append([]byte{wire.HeaderMark, wire.FirstVersion, byte(protowire.EncodeTag(1, protowire.BytesType)), 16}, randomBytes(200)...)) // its author is a random id
+			junk = append(junk, append([]byte{wire.HeaderMark, wire.FirstVersion, byte(protowire.EncodeTag(1, protowire.BytesType)), 16}, randomBytes(200)...)) // a record whose author is a random instance ID
 		}
 		x.AppendRecords(junk...)
-		x.writeCompressed(testGroup, make([]byte, 60<<20), append([]byte{wire.HeaderMark, wire.FirstVersion}, make([]byte, 12<<20)...)) // Only the first is too large to decompress.
+		x.writeCompressed(testGroup, make([]byte, 60<<20), append([]byte{wire.HeaderMark, wire.FirstVersion}, make([]byte, 12<<20)...)) // Only the 60 MiB value is too large to decompress.
 		x.awaitForeign(int64(len(junk) + 1))
 		assert.Equal(t, before.Keys, x.m.State().Keys)
 		x.assertUnharmed()
@@ -276,7 +276,7 @@ func (b *testEnv) appendOversizedBatch() {
 	require.NoError(b.t, producer.ProduceSync(within(b.t, patience), record).FirstErr())
 }
 
-func TestLogReportsASkippedBatch(t *testing.T) {
+func TestClusterLogReportsAnOversizedCoordinationBatch(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWithOwner(t)
 		b.ExpectForeign("the batch is too large to be a member's")
@@ -288,7 +288,7 @@ func TestLogReportsASkippedBatch(t *testing.T) {
 	})
 }
 
-func TestASingleSkippedBatchIsLogged(t *testing.T) {
+func TestMemberWarnsWhenItSkipsAnOversizedCoordinationBatch(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.SkipAudit = "the batch is too large to be a member's"

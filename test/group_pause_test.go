@@ -345,7 +345,7 @@ func (b *testEnv) skipShardOffsets(n int) {
 	})
 }
 
-func TestJoinerFindsAPauseInABusyShard(t *testing.T) {
+func TestJoiningMemberFindsAGroupPauseAmongOtherGroupsRecords(t *testing.T) {
 	const foreignRecords = 5000
 	neighbour := "other"
 	for i := 0; lease.ShardOf(neighbour) != lease.ShardOf(testGroup); i++ {
@@ -364,7 +364,7 @@ func TestJoinerFindsAPauseInABusyShard(t *testing.T) {
 			b := newEnv(t, "t")
 			require.NoError(t, b.CreateTopic(marshal.MarshalTopic, lease.Shards, nil))
 			old := b.NewFakeMember(1)
-			old.Skew = -time.Hour // before the first range that a joiner searches
+			old.Skew = -time.Hour // dates the records before the first time range that a joining member searches
 			old.Join("old")
 			pause := extension.Control{Kind: extension.Pause, Key: lease.Key{Topic: "t", Partition: lease.WholeTopic}}
 			old.Write(lease.Record{Kind: lease.KindDirective, Directive: pause.Directive()})

@@ -58,7 +58,8 @@ func (c *clocks) read() {
 	c.real, c.fake = append(c.real, testutil.Now()), append(c.fake, time.Now())
 }
 
-// before returns the last real time at which the fake clock was seen before t, or else the first reading.
+// before returns the real time of the last reading at which the fake clock was earlier than t. If there
+// is none, it returns that of the first reading.
 func (c *clocks) before(t time.Time) int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()

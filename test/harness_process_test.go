@@ -41,7 +41,7 @@ func (x child) signal(s syscall.Signal) {
 // recorded returns the deliveries and claims that the worker has recorded so far.
 func (x child) recorded() testutil.ProcessLog {
 	logs, err := testutil.ReadHandoutLogs(x.Dir)
-	if err != nil || len(logs) == 0 { // it has not written its header yet
+	if err != nil || len(logs) == 0 { // the worker has not written the header of its delivery log yet
 		return testutil.ProcessLog{}
 	}
 	return logs[0]

@@ -123,7 +123,7 @@ func TestHooksDoNotOverlapThoseOfATerminatedMarshaler(t *testing.T) {
 	})
 }
 
-func TestHooksSurroundTheBatchesOfTheirClaim(t *testing.T) {
+func TestHooksRunBeforeAndAfterTheBatchesOfTheirClaim(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := runEnv(t, "a", "b")
 		script, o := scriptHooks(t, marshal.ConsumerOptions{ClaimEntireTopic: whole, DrainTimeout: patience})
@@ -146,7 +146,7 @@ func TestHooksSurroundTheBatchesOfTheirClaim(t *testing.T) {
 		awaitValue(t, batch.ctx.Done(), "the batch to be cancelled")
 		batch.result <- batch.ctx.Err()
 		script.pass("OnLost")
-		b.produceKeys(0, "c") // not earlier, or the first claim could start a batch with it
+		b.produceKeys(0, "c") // produced only now, or the first claim could start a batch with this message
 
 		load := script.expect("OnAssigned")
 		script.expectNone()

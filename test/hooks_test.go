@@ -95,7 +95,7 @@ func terminating(c *marshal.Consumer, release bool) <-chan bool {
 	return confirmed
 }
 
-func TestHooksKeepTotalsExactAcrossHandovers(t *testing.T) {
+func TestHooksThatSaveAndLoadStateKeepCountsExactAcrossHandovers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const partitions, each, moves = 2, 200, 10
 		b := newEnvWith(t, testutil.WithTopic("t", partitions))
@@ -153,7 +153,7 @@ func TestHooksKeepTotalsExactAcrossHandovers(t *testing.T) {
 	})
 }
 
-func TestHooksSurroundEveryWayOfReading(t *testing.T) {
+func TestHooksRunBeforeAndAfterDeliveryInEveryConsumingAPI(t *testing.T) {
 	type reader func(ctx context.Context, c *marshal.Consumer, got chan<- *marshal.Message)
 	for name, read := range map[string]reader{
 		"Messages": func(ctx context.Context, c *marshal.Consumer, got chan<- *marshal.Message) {
@@ -211,7 +211,7 @@ func TestHooksSurroundEveryWayOfReading(t *testing.T) {
 	}
 }
 
-func TestHooksRunWhenPartitionsAreKept(t *testing.T) {
+func TestHooksRunWithKeepPartitionsAndOnTerminateWithoutRelease(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, "a")
 		script, o := scriptHooks(t, endlessDrain)
@@ -361,7 +361,7 @@ func TestHandoverCancelledDuringOnRevokedRunsOnAssignedAgain(t *testing.T) {
 	})
 }
 
-func TestHooksAfterADrainTimeout(t *testing.T) {
+func TestDrainTimeoutRunsOnRevokedOrOnLostWithoutDelayingTheHandover(t *testing.T) {
 	for _, last := range []string{"OnRevoked", "OnLost"} {
 		simulateSubtest(t, last, func(t *testing.T) {
 			b := runEnv(t, "a")
@@ -396,7 +396,7 @@ func TestSlowAndFailingOnAssignedAreVisibleButNotStalls(t *testing.T) {
 		b := newEnvWith(t, testutil.WithTopic("t", 3))
 		b.ProduceNumbered("t", 3, 0, 1)
 		var repaired atomic.Bool
-		errStore := fmt.Errorf("secret store: %w", marshal.ErrTerminated) // must not fail the probe
+		errStore := fmt.Errorf("secret store: %w", marshal.ErrTerminated) // a hook error that wraps ErrTerminated must not fail the health probe
 		o := stallOptions
 		o.StallTimeout, o.Hooks = time.Second, &marshal.ClaimHooks{OnAssigned: func(ctx context.Context, c *marshal.Claim) error {
 			for c.Partition == 0 && !repaired.Load() && ctx.Err() == nil {

@@ -173,11 +173,11 @@ func TestOffsetFetchThatOmitsAPartitionDoesNotMeanNoOffset(t *testing.T) {
 					r.ErrorCode, g.ErrorCode = kerr.NotCoordinator.Code, kerr.NotCoordinator.Code
 				},
 				func(*kmsg.OffsetFetchResponse, *kmsg.OffsetFetchResponseGroup) {}, // an empty response
-				func(r *kmsg.OffsetFetchResponse, g *kmsg.OffsetFetchResponseGroup) { // about another partition
+				func(r *kmsg.OffsetFetchResponse, g *kmsg.OffsetFetchResponseGroup) { // a response about another partition
 					r.Topics = []kmsg.OffsetFetchResponseTopic{{Topic: "t", Partitions: []kmsg.OffsetFetchResponseTopicPartition{{Partition: 1, Offset: -1}}}}
 					g.Topics = []kmsg.OffsetFetchResponseGroupTopic{{Topic: "t", Partitions: []kmsg.OffsetFetchResponseGroupTopicPartition{{Partition: 1, Offset: -1}}}}
 				},
-				func(r *kmsg.OffsetFetchResponse, g *kmsg.OffsetFetchResponseGroup) { // about another group
+				func(r *kmsg.OffsetFetchResponse, g *kmsg.OffsetFetchResponseGroup) { // a response about another group
 					g.Group, r.ErrorCode = "another", kerr.NotCoordinator.Code
 				},
 				func(r *kmsg.OffsetFetchResponse, g *kmsg.OffsetFetchResponseGroup) {

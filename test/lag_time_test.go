@@ -23,7 +23,7 @@ func assertAgeSince(t assert.TestingT, produced time.Time, age time.Duration) {
 	assert.WithinRange(t, time.Now().Add(-age), produced.Add(-time.Minute), produced.Add(10*time.Minute))
 }
 
-func TestLagTimeBehindAPoisonMessage(t *testing.T) {
+func TestLagTimeIsTheAgeOfThePoisonMessageThatHoldsBackTheOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		began := time.Now().Add(-100 * time.Hour)
@@ -65,12 +65,12 @@ func TestLagTimeBehindAPoisonMessage(t *testing.T) {
 	})
 }
 
-func TestLagTimeWithoutAUsableTimestamp(t *testing.T) {
+func TestLagTimeStillGrowsWithoutAUsableMessageTimestamp(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		began := time.Now()
 		c := b.consumer(b.process("a", testGroup, 10*time.Second), marshal.ConsumerOptions{LagInterval: time.Second}, "t")
-		c.Pause("t", 2) // its message is never fetched
+		c.Pause("t", 2) // the message in partition 2 is never fetched
 		for p, at := range []time.Time{began.Add(time.Hour), time.UnixMilli(-1), began} {
 			_, err := b.Produce("t", int32(p), testutil.Message{Time: at})
 			require.NoError(t, err)
@@ -132,7 +132,8 @@ func TestAdminLagTimeComesFromTheMessagesTimestamp(t *testing.T) {
 	})
 }
 
-// The committed offset is at a transaction marker, whose timestamp is old.
+// The committed offset is at a transaction marker with an old timestamp. The message after the marker
+// has a timestamp in the future.
 func TestLagTimeIsUnknownForATimestampInTheFuture(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")

@@ -16,7 +16,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestUseDuringAndAfterTermination(t *testing.T) {
+func TestCallsAreSafeDuringTerminateAndFailAfterIt(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)

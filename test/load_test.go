@@ -48,7 +48,7 @@ func loadEnv(t *testing.T, rates []float64, backlog ...testutil.Message) *testEn
 	return b
 }
 
-// busiest returns the highest sum of loads on one member. An unowned partition counts for all.
+// busiest returns the total load of the most loaded member. The load of unowned partitions is added to that total.
 func busiest(m *marshal.Marshaler, loads []float64) (highest float64) {
 	sums, unowned := map[string]float64{}, 0.0
 	for _, load := range loads {
@@ -107,7 +107,7 @@ func TestBalanceByLoadMeasuresDemandOnASaturatedMember(t *testing.T) {
 	})
 }
 
-func TestBalanceByLoadSwapsWithinMaximumClaims(t *testing.T) {
+func TestBalanceByLoadSwapsPartitionsWithoutExceedingMaximumClaims(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := loadEnv(t, []float64{500, 500, 0, 0})
 		options := marshal.ConsumerOptions{BalanceByLoad: true, MaximumClaims: 2}
@@ -122,7 +122,7 @@ func TestBalanceByLoadSwapsWithinMaximumClaims(t *testing.T) {
 	})
 }
 
-func TestBalanceByLoadFallsBackBesideAnOlderReleaseAndRecovers(t *testing.T) {
+func TestBalanceByLoadIsOffWhileAMemberRunsAnOlderRelease(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		rates := []float64{600, 120, 120, 120, 120, 120}
 		b := loadEnv(t, rates)

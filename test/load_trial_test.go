@@ -13,7 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-func TestBalanceByLoadExplainsASlowWorkerAndTriesItAgain(t *testing.T) {
+func TestBalanceByLoadReportsWhyASlowWorkerOwnsNothingAndRetriesIt(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := loadEnv(t, []float64{100, 100, 100, 100})
 		run := marshal.RunOptions{Concurrency: 100, Order: marshal.OrderNone}

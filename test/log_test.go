@@ -16,7 +16,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestLogReturnsEachRecordAndItsEffects(t *testing.T) {
+func TestClusterLogReturnsEachCoordinationRecordAndItsEffects(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.member("a", testGroup, "t")
@@ -39,7 +39,7 @@ func TestLogReturnsEachRecordAndItsEffects(t *testing.T) {
 			require.WithinDuration(t, time.Now(), r.Time, patience)
 		}
 		one := b.log(c, testGroup)
-		// A member sends heartbeats until it has read its Leave back, so one may follow that.
+		// A member sends heartbeats until it has read its Leave record back, so a heartbeat may follow the Leave.
 		others := slices.DeleteFunc(slices.Clone(one), func(r marshal.LogRecord) bool { return r.Kind == "heartbeat" })
 		first, last := one[0], others[len(others)-1]
 		assert.Equal(t, "join", first.Kind)
@@ -69,7 +69,7 @@ func TestLogReturnsEachRecordAndItsEffects(t *testing.T) {
 	})
 }
 
-func TestLogStopsAtItsInitialEndOffset(t *testing.T) {
+func TestClusterLogStopsAtTheEndOffsetThatItSawAtTheStart(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.member("a", testGroup, "t")
@@ -107,7 +107,7 @@ func TestLogStopsAtItsInitialEndOffset(t *testing.T) {
 	})
 }
 
-func TestLogTimesOutIfTheTopicCannotBeRead(t *testing.T) {
+func TestClusterLogTimesOutIfTheCoordinationTopicCannotBeRead(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.member("a", testGroup, "t")
@@ -123,7 +123,7 @@ func TestLogTimesOutIfTheTopicCannotBeRead(t *testing.T) {
 	})
 }
 
-func TestLogOfATruncatedTopicReplaysFromASnapshot(t *testing.T) {
+func TestClusterLogReplaysATruncatedCoordinationTopicFromASnapshot(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.member("a", testGroup, "t")
@@ -151,7 +151,7 @@ func TestLogOfATruncatedTopicReplaysFromASnapshot(t *testing.T) {
 	})
 }
 
-func TestLogReadsARecreatedCoordinationTopic(t *testing.T) {
+func TestClusterLogReadsARecreatedCoordinationTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.member("a", testGroup, "t")

@@ -278,8 +278,8 @@ func TestStaleMetadataDoesNotEndClaimsOrRepeatMessages(t *testing.T) {
 			eventually(t, "three stale metadata responses", func() bool { return served.Load() >= 3 })
 			b.ProduceNumbered("t", 4, 10, 1)
 			eventually(t, "delivery to continue despite the stale metadata", func() bool { return k.count() == 44 })
-			late := b.marshaler("b", unhurried, marshal.WithSaramaConfig(b.Config("b"))) // can compare the stale response only with the group's committed offsets
-			assert.Equal(t, before, epochs(m), "no claim may end")                       // checked first, because a partition moves once late subscribes
+			late := b.marshaler("b", unhurried, marshal.WithSaramaConfig(b.Config("b"))) // this late joiner can compare the stale response only with the group's committed offsets
+			assert.Equal(t, before, epochs(m), "no claim may end")                       // checked first, because a partition moves once the late joiner subscribes
 			k2 := collect(t, b.consumer(late, marshal.ConsumerOptions{MaximumClaims: 1}, "t"))
 			stop()
 			b.ProduceNumbered("t", 4, 11, 9)

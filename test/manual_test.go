@@ -234,7 +234,7 @@ func TestManualClaimIsLostOnEvictionAndNotReclaimed(t *testing.T) {
 		require.True(t, m2.ClaimPartition("t", 0), "the partition must still be free")
 		require.NoError(t, m2.ReleasePartition("t", 0, -1))
 
-		released := m2.State().Offset // m1 also sees the partition as free before it has read m2's claim
+		released := m2.State().Offset // needed because m1 also sees the partition as free before it has read m2's claim
 		eventually(t, "a to see the release", func() bool { return m1.State().Offset >= released && !m1.IsClaimed("t", 0) })
 		again, err := m1.Claim(within(t, patience), "t", 0)
 		require.NoError(t, err)
@@ -335,7 +335,7 @@ func TestCommitOffsetsChangesOnlyKafkasOffset(t *testing.T) {
 	})
 }
 
-func TestManualClaimOfAWholeTopic(t *testing.T) {
+func TestManualWholeTopicClaimCommitsPerPartitionAndIsReleasedAsAWhole(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)

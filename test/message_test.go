@@ -184,7 +184,7 @@ func TestMessagesArriveUnchangedAndControlRecordsAreHidden(t *testing.T) {
 	})
 }
 
-func TestWithReplay(t *testing.T) {
+func TestIsReplayIsTrueForAContextFromWithReplay(t *testing.T) {
 	assert.False(t, marshal.IsReplay(t.Context()))
 	assert.True(t, marshal.IsReplay(marshal.WithAttempt(marshal.WithReplay(t.Context()), 2)))
 }

@@ -289,7 +289,7 @@ func TestWatchIntervalSetsHowOftenMetadataIsRequested(t *testing.T) {
 	})
 }
 
-func TestSeveralTopicsInOneConsumer(t *testing.T) {
+func TestConsumersOfSeveralTopicsReadAndBalanceThemAll(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		for i, topic := range []string{"one", "two", "three"} {

@@ -11,7 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
-func TestPassedBackPartitionIsLoggedAndReportedAsAProblem(t *testing.T) {
+func TestPartitionThatKeepsReturningAfterHandoversIsLoggedAndReported(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		log, seen := testenv.CaptureLogs(t)

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-func TestPatternListsALargeClusterLessOften(t *testing.T) {
+func TestTopicPatternListsTopicsLessOftenOnALargeCluster(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b, options := newEnv(t, "other"), byPattern(`^in\.`)
 		options.WatchInterval = 20 * time.Millisecond

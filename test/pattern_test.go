@@ -41,7 +41,7 @@ func (b *testEnv) hideFromListing(topic string) (listings *atomic.Int32, show fu
 	})
 }
 
-func TestPatternFollowsCreationAndDeletion(t *testing.T) {
+func TestTopicPatternFollowsTopicCreationAndDeletion(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, whole := range []bool{false, true} {
 			b := newEnv(t, "other")
@@ -69,7 +69,7 @@ func TestPatternFollowsCreationAndDeletion(t *testing.T) {
 	})
 }
 
-func TestPatternNoticesRecreationDuringTheDrain(t *testing.T) {
+func TestTopicPatternReadsATopicRecreatedWhileTheDeletedOneDrains(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b, options := newEnv(t), byPattern(`^in$`)
 		options.DrainTimeout = time.Minute
@@ -84,7 +84,7 @@ func TestPatternNoticesRecreationDuringTheDrain(t *testing.T) {
 	})
 }
 
-func TestPatternSkipsInternalAndAlreadyConsumedTopics(t *testing.T) {
+func TestTopicPatternSkipsInternalAndAlreadyConsumedTopics(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "a", "b", "taken", "__remote_log_metadata")
 		m := b.marshaler("a", marshal.WithTopic("coordination"))
@@ -101,7 +101,7 @@ func TestPatternSkipsInternalAndAlreadyConsumedTopics(t *testing.T) {
 	})
 }
 
-func TestPatternSkipsTheDeadLetterTopic(t *testing.T) {
+func TestTopicPatternSkipsTheDeadLetterTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("in", 3)
@@ -127,7 +127,7 @@ func TestPatternSkipsTheDeadLetterTopic(t *testing.T) {
 	})
 }
 
-func TestPatternReadsNewTopicsFromTheirStart(t *testing.T) {
+func TestTopicPatternReadsNewTopicsFromTheirStart(t *testing.T) {
 	for name, start := range map[string]marshal.StartOffset{"latest": marshal.StartLatest, "time": marshal.StartAt(time.Now().Add(time.Hour))} {
 		for _, finder := range []string{"running member", "new member", "restarted member"} {
 			simulateSubtest(t, name+"/"+finder, func(t *testing.T) {
@@ -158,7 +158,7 @@ func TestPatternReadsNewTopicsFromTheirStart(t *testing.T) {
 	}
 }
 
-func TestPatternMatchSpreadsThroughTheGroup(t *testing.T) {
+func TestTopicPatternMatchFoundByOneMemberReachesTheOthers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b, options := newEnv(t), byPattern(`^in$`)
 		quick, slow := b.marshaler("quick"), b.marshaler("slow")
@@ -170,7 +170,7 @@ func TestPatternMatchSpreadsThroughTheGroup(t *testing.T) {
 	})
 }
 
-func TestPatternDropsATopicOnlyWhenConfirmed(t *testing.T) {
+func TestTopicPatternDropsAnUnlistedTopicOnlyIfADirectLookupConfirmsIt(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "in")
 		c := b.consumer(b.marshaler("a"), byPattern(`^in$`))
@@ -191,7 +191,7 @@ func TestPatternDropsATopicOnlyWhenConfirmed(t *testing.T) {
 	})
 }
 
-func TestPatternReportsAFailingListing(t *testing.T) {
+func TestTopicPatternReportsAFailureToListTopics(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		c := b.consumer(b.marshaler("a"), byPattern(`^in$`))

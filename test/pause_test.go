@@ -40,7 +40,7 @@ func TestPauseLetsMessagesInFlightFinish(t *testing.T) {
 	})
 }
 
-func TestPauseSurvivesAReclaim(t *testing.T) {
+func TestPauseStillAppliesWhenAPartitionMovesAwayAndBack(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m1 := b.marshaler("a")

@@ -43,7 +43,7 @@ func TestLivenessProbeIgnoresHandlerErrors(t *testing.T) {
 	})
 }
 
-func TestLivenessAndReadinessProbeStatuses(t *testing.T) {
+func TestOutageFailsTheReadinessProbeAndHungHandlerFailsLiveness(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 1)

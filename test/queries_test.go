@@ -92,7 +92,7 @@ func TestIsClaimedCoversThePartitionsOfAWholeTopicClaim(t *testing.T) {
 	})
 }
 
-func TestGetPartitionOffsets(t *testing.T) {
+func TestGetPartitionOffsetsReturnsCurrentEarliestLatestAndCommitted(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)

@@ -32,7 +32,7 @@ type startScenario struct {
 	Stopped   bool
 	Truncated bool
 	Indexed   bool
-	Workers   int   // each has twice the bandwidth of the one before; if 0, an observer starts instead
+	Workers   int   // the number of workers, each with twice the bandwidth of the one before; if 0, an observer starts instead
 	Bandwidth int64 // in bytes per second
 	RoundTrip time.Duration
 	Load      float64       // the fraction of the bandwidth that the other groups' records use
@@ -49,7 +49,7 @@ func randomStartScenario(seed uint64) startScenario {
 	}
 }
 
-func TestAStartCatchesUpAfterALongSearch(t *testing.T) {
+func TestStartupCatchesUpWithNewRecordsAfterSearchingALargeShard(t *testing.T) {
 	for name, p := range rounds.Cases(t, map[string]startScenario{
 		"a gap":       {Workers: 2},
 		"no base":     {Workers: 2, Truncated: true},
@@ -106,7 +106,7 @@ func (p startScenario) run(t *testing.T) {
 			size := s.ShardBytes(s.shard)
 			t.Logf("read %d of %d bytes in %v", link.Downloaded(), size, time.Since(began))
 			assert.Equal(t, p.Stopped, len(state.Pauses) == 1)
-			rereads := 10 * written // The last seconds are read several times: to confirm a gap, to replay, and to follow.
+			rereads := 10 * written // The newest records are read several times: to confirm a gap in the history, to replay the shard, and to follow it.
 			assert.Less(t, link.Downloaded(), size*12/10+maxIndexedStartBytes+rereads)
 		})
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestReadMessageFromManyGoroutines(t *testing.T) {
+func TestConcurrentReadMessageCallsReturnEachMessageOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const readers, each = 64, 100
 		b := newEnv(t)
@@ -80,7 +80,7 @@ func TestBatchesCombineSmallRecordBatches(t *testing.T) {
 	}
 }
 
-func TestAccessorsOfEmptyBatchesAndNilMessages(t *testing.T) {
+func TestAccessorsOfEmptyBatchesAndNilMessagesDoNotPanic(t *testing.T) {
 	require.NotPanics(t, func() {
 		for _, b := range []*marshal.Batch{nil, {}} {
 			assert.Empty(t, b.Topic())

@@ -161,7 +161,7 @@ func TestReaderSharedByGoroutinesLosesNothingToTimeouts(t *testing.T) {
 	})
 }
 
-func TestReaderWakesWaitingReads(t *testing.T) {
+func TestReaderSetOffsetAndCloseWakeBlockedReads(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newReaderEnv(t, 3)
 		r := b.reader(marshal.ReaderConfig{})
@@ -202,7 +202,7 @@ func TestReaderNeverResetsAnExplicitOffset(t *testing.T) {
 	})
 }
 
-func TestReaderAfterItsOffsetIsRemoved(t *testing.T) {
+func TestReaderAppliesOnOutOfRangeWhenItsOffsetNoLongerExists(t *testing.T) {
 	for name, tt := range map[string]struct {
 		remove   func(*testEnv)
 		resumeAt int64
@@ -239,7 +239,7 @@ func TestReaderAfterItsOffsetIsRemoved(t *testing.T) {
 	}
 }
 
-func TestReaderFollowsDeletionWithoutTopicIDs(t *testing.T) {
+func TestReaderRestartsOnARecreatedTopicEvenWithoutTopicIDs(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newReaderEnv(t, 10, testutil.WithKafkaVersion("2.4"))
 		r := b.reader(marshal.ReaderConfig{})
@@ -284,7 +284,7 @@ func TestReaderSkipsAbortedTransactions(t *testing.T) {
 	})
 }
 
-func TestReaderNeedsOnlyReadOnItsTopic(t *testing.T) {
+func TestReaderNeedsOnlyReadPermissionOnItsTopic(t *testing.T) {
 	t.Parallel()
 	read := kfake.ACL{Resource: kmsg.ACLResourceTypeTopic, Name: "t", Pattern: kmsg.ACLResourcePatternTypeLiteral, Operation: kmsg.ACLOperationRead, Allow: true}
 	b := newReaderEnv(t, 10, testutil.WithTLS(), testutil.WithUser("PLAIN", "admin", "secret"),

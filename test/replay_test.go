@@ -82,7 +82,7 @@ func until(t *testing.T, done func() bool) context.Context {
 
 func dropRecords(p *fetchedPartition) { p.RecordBatches = nil }
 
-func TestReplayIsCompleteDespiteUnusualResponses(t *testing.T) {
+func TestShardReplayIsCompleteDespiteUnusualBrokerResponses(t *testing.T) {
 	fetches := func(change func(*fetchedPartition)) func(*testEnv) {
 		return func(b *testEnv) { b.changeShardFetches(3, change) }
 	}
@@ -119,7 +119,7 @@ func TestReplayIsCompleteDespiteUnusualResponses(t *testing.T) {
 	}
 }
 
-func TestReplayFailsWhileHistoryIsUnavailable(t *testing.T) {
+func TestShardReplayFailsWhileTheGroupsHistoryIsUnavailable(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWithOwner(t)
 		var fetches atomic.Int32
@@ -151,7 +151,7 @@ func TestReplayFailsWhileHistoryIsUnavailable(t *testing.T) {
 	})
 }
 
-func TestReplayOfForeignTopicSurvivesEmptyFetch(t *testing.T) {
+func TestDialRejectsADataTopicAsCoordinationTopicDespiteAnEmptyFetch(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithTopic("orders", 1))
 		_, err := b.Produce("orders", 0, testutil.Message{Value: []byte("order"), Time: time.Now().Add(-2 * time.Hour)})
@@ -171,7 +171,7 @@ func TestReplayOfForeignTopicSurvivesEmptyFetch(t *testing.T) {
 	})
 }
 
-func TestReplayReportsUnreadableSnapshot(t *testing.T) {
+func TestShardReplayReportsAnUnreadableSnapshot(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWithOwner(t)
 		b.SkipAudit = "the snapshot has an unknown format"
@@ -191,7 +191,7 @@ func TestReplayReportsUnreadableSnapshot(t *testing.T) {
 	})
 }
 
-func TestReplayOfTruncatedShardExplainsWait(t *testing.T) {
+func TestJoinOnATruncatedShardLogsWhyItWaits(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWithOwner(t)
 		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), -1))
@@ -206,7 +206,7 @@ func TestReplayOfTruncatedShardExplainsWait(t *testing.T) {
 	})
 }
 
-func TestReplayOfOldTruncatedShardStartsNewGroupWithoutWait(t *testing.T) {
+func TestJoinOnALongIdleTruncatedShardStartsANewGroupWithoutWaiting(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic(marshal.MarshalTopic, lease.Shards, map[string]string{"message.timestamp.type": "LogAppendTime"}))
@@ -231,7 +231,7 @@ func TestReplayOfOldTruncatedShardStartsNewGroupWithoutWait(t *testing.T) {
 	})
 }
 
-func TestShardIsReadDespiteReplicaSelector(t *testing.T) {
+func TestShardIsReadEvenIfTheLeaderRedirectsFetchesToAFollower(t *testing.T) {
 	for name, redirects := range map[string]func(rack string) bool{
 		"by rack": func(rack string) bool { return rack != "" },
 		"always":  func(string) bool { return true },
@@ -337,7 +337,7 @@ func TestShardKeepsItsHistoryWhenTopicIDsAppear(t *testing.T) {
 	})
 }
 
-func TestReplaySharesItsConnectionAndFetchesOnce(t *testing.T) {
+func TestShardReplaySharesItsConnectionAndFetchesOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWithOwner(t)
 		var replays atomic.Int32
@@ -357,7 +357,7 @@ func TestReplaySharesItsConnectionAndFetchesOnce(t *testing.T) {
 	})
 }
 
-func TestLogCorrectsAStaleStartOffset(t *testing.T) {
+func TestClusterLogSucceedsIfListOffsetsReturnsAnAlreadyDeletedOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWithOwner(t)
 		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), 1))

@@ -23,7 +23,7 @@ import (
 
 // Retention deletes messages that a stalled consumer has not read. The consumer resumes at the earliest
 // remaining offset, keeps its claim, and reports the loss once. The policies ResetToLatest and
-// FailOutOfRange are covered by TestOnOutOfRangePolicies.
+// FailOutOfRange are covered by TestOnOutOfRangeResetsToEarliestOrLatestOrFails.
 func TestFallingBehindRetentionIsReportedOnceAndConsumingResumes(t *testing.T) {
 	for _, way := range []string{"channel", "fetch"} {
 		simulateSubtest(t, way, func(t *testing.T) {

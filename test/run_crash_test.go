@@ -284,7 +284,7 @@ func TestRunDoesNotCountACrashIfTheWorkerReconnects(t *testing.T) {
 			cut.Remove()
 			testenv.EventuallyEvery(t, explainInterval, "the crash to be withdrawn", b.whyReports("crash_loop", "run one at a time"))
 			m.Terminate()
-			successor.Terminate() // a deploy while the message runs alone
+			successor.Terminate() // simulates a deploy while the suspected message is being handled alone
 		}
 		start("last").Terminate()
 	})

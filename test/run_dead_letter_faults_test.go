@@ -156,7 +156,7 @@ func TestDeadLetterCopiedBackHasNoDuplicateHeaders(t *testing.T) {
 	})
 }
 
-func TestDeadLettersThatLoopBetweenGroupsBlockInTheEighthRound(t *testing.T) {
+func TestDeadLetterLoopBetweenTwoGroupsIsStoppedAfterSevenRounds(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithTopic("orders.eu", 1), testutil.WithTopic("orders.a.dlq", 1), testutil.WithTopic("orders.b.dlq", 1))
 		var members []*marshal.Marshaler

@@ -117,7 +117,7 @@ func TestRunKeepsNoBatchesForErrorsThatQuoteTheirMessage(t *testing.T) {
 	})
 }
 
-func TestRunBoundsLargeFailingMessagesOnManyPartitions(t *testing.T) {
+func TestRunBoundsLargeFailingMessagesMemoryUseOnManyPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const partitions, size = 150, 256 << 10
 		b := newEnvWith(t, testutil.WithTopic("t", partitions))
@@ -174,7 +174,7 @@ func TestRunGivesEachPartitionMemoryWhileLargeMessagesFillTheBuffer(t *testing.T
 	})
 }
 
-func TestRunLendsTheMemoryOfIdlePartitions(t *testing.T) {
+func TestRunLetsABusyPartitionUseTheBufferSpaceOfIdleOnes(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithTopic("t", 48))
 		w := b.runWorker("a", quickCommits, marshal.RunOptions{}, failKey("0"))

@@ -183,7 +183,7 @@ func failFirst(err error) marshal.Handler {
 	}
 }
 
-func TestRunOrder(t *testing.T) {
+func TestRunOrderOptionsDecideWhichMessagesRunConcurrently(t *testing.T) {
 	parity := func(m *marshal.Message) []byte { return []byte{byte(m.Offset % 2)} }
 	for name, c := range map[string]struct {
 		consumer marshal.ConsumerOptions
@@ -238,7 +238,7 @@ func TestRunIsolatesSlowKeysAmongQuickHandlers(t *testing.T) {
 	})
 }
 
-func TestRunStopsBetweenQuickHandlers(t *testing.T) {
+func TestRunStartsNoMoreHandlersAfterPauseOrCancelEvenIfTheyAreFast(t *testing.T) {
 	const last = 20_001
 	for name, stop := range map[string]func(*runWorker){
 		"pause":  func(w *runWorker) { w.Pause("t") },
@@ -279,7 +279,7 @@ func TestRunSharesConcurrencyAmongPartitions(t *testing.T) {
 	})
 }
 
-func TestRunPausesOnlyAFullPartition(t *testing.T) {
+func TestRunPausesOnlyThePartitionAtMaxInFlightOrMaxBufferedBytes(t *testing.T) {
 	for name, options := range map[string]marshal.ConsumerOptions{
 		"MaxInFlight": {MaxInFlight: 10}, "MaxBufferedBytes": {MaxBufferedBytes: 64 << 10},
 	} {
@@ -307,7 +307,7 @@ func TestRunPausesOnlyAFullPartition(t *testing.T) {
 	}
 }
 
-func TestRunResumesAFullPartitionAfterOthersHaveMoved(t *testing.T) {
+func TestRunResumesAPartitionWithAFullBufferAfterAnotherIsHandedOver(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const n = 200
 		b := newEnvWith(t, testutil.WithTopic("t", 2))

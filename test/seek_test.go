@@ -18,7 +18,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestSeekOfAPartitionThatThisMemberOwns(t *testing.T) {
+func TestSeekOfAnOwnPartitionInvalidatesMessagesInFlightAndRedelivers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, whole := range []bool{false, true} {
 			b := newEnv(t)
@@ -53,7 +53,7 @@ func TestSeekOfAPartitionThatThisMemberOwns(t *testing.T) {
 	})
 }
 
-func TestSeekOfAPartitionThatAnotherMemberOwns(t *testing.T) {
+func TestSeekOfAnotherMembersPartitionRestartsItUnderTheSameOwner(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 100)
@@ -82,7 +82,7 @@ func TestSeekOfAPartitionThatAnotherMemberOwns(t *testing.T) {
 	})
 }
 
-func TestSeekOfAFreePartition(t *testing.T) {
+func TestSeekOfAnUnownedPartitionSetsWhereTheNextOwnerStarts(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
@@ -106,7 +106,7 @@ func TestSeekOfAFreePartition(t *testing.T) {
 	})
 }
 
-func TestSeekToOffsetOldestAndOffsetNewest(t *testing.T) {
+func TestSeekAcceptsOffsetOldestAndOffsetNewest(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
@@ -194,7 +194,7 @@ func TestSeekThatTimesOutTakesEffectAfterTheOutage(t *testing.T) {
 	})
 }
 
-func TestSeekTime(t *testing.T) {
+func TestSeekTimeMovesEachPartitionToItsFirstMessageAfterTheTime(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, whole := range []bool{false, true} {
 			b := newEnv(t)

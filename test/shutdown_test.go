@@ -349,7 +349,7 @@ func TestCloseReturnsWhenTheMemberIsEvictedWhileLeaving(t *testing.T) {
 		waitForBalance(t, 4, m1, m2)
 		b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Drop})
 		began := time.Now()
-		_ = m1.Close(within(t, time.Minute)) // a's release is never written; b evicts it instead
+		_ = m1.Close(within(t, time.Minute)) // member a's release is never written; member b evicts it instead
 		assert.Less(t, time.Since(began), patience)
 		eventually(t, "b to be the only member", func() bool { return memberCount(m2) == 1 })
 	})

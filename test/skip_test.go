@@ -111,7 +111,7 @@ func TestSkipCancelsOnlyItsHandlerAndWaitsForIt(t *testing.T) {
 	})
 }
 
-func TestSkipReplacesAHungHandler(t *testing.T) {
+func TestSkipFreesTheKeyAndConcurrencySlotOfAHungHandler(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, "a", "a", "b", "a")
 		w := b.runWorker("a", marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, marshal.RunOptions{Concurrency: 1}, nil)
@@ -190,7 +190,7 @@ func TestSkipMovesTheOffsetOfAPausedPartition(t *testing.T) {
 	})
 }
 
-func TestSkipsAndResumeInOneBatchApplyTogether(t *testing.T) {
+func TestSkipAndResumeCommandsInOneRecordBatchApplyTogether(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, cycleKeys(5, 1)...)
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
@@ -225,7 +225,7 @@ func TestSkipMovesPastUndecodableRecords(t *testing.T) {
 	}{
 		"record": {func(b []byte) []byte {
 			second := 61 + 1 + int(b[61]>>1)
-			b[second+4] = 0x7e // its key is longer than the record
+			b[second+4] = 0x7e // corrupts the second record: its key length exceeds the record's length
 			return testenv.FixChecksum(b)
 		}, []int64{2}, []int64{0, 1, 3, 4}},
 		"batch": {func(b []byte) []byte { b[len(b)-1] ^= 1; return b }, []int64{1, 2, 3}, []int64{0, 4}},

@@ -136,7 +136,7 @@ func TestSilentPartitionIsReportedAndRecovers(t *testing.T) {
 				assert.Equal(t, upTo(10), k.offsets("t", 3))
 				eventually(t, "a warning", func() bool { return seen.Has("warning", c.warning) })
 				assert.ErrorContains(t, cons.Healthy(), "t/3")
-				if c.warning[0] == 't' { // otherwise the whole broker hangs, so the lag cannot be measured
+				if c.warning[0] == 't' { // only if the warning is about one partition; otherwise the whole broker hangs, so the lag cannot be measured
 					was := lagOf(cons, 3)
 					more()
 					eventually(t, "the lag to grow", func() bool { return lagOf(cons, 3) >= max(was, 10)+10 })
@@ -220,10 +220,10 @@ func TestOnlyAStalledMessageReleasesAPartition(t *testing.T) {
 			eventually(t, "the claim", func() bool { return len(cons.Stats().Partitions) == 1 })
 			heard := listen(t, m)
 			other := b.marshaler("b", unhurried, marshal.WithLogger(log))
-			collect(t, b.consumer(other, o, "t")) // would take the partition if a released it
+			collect(t, b.consumer(other, o, "t")) // member b would take the partition if member a released it
 			epoch := partitionState(m, "t", 0).Epoch
 			began := time.Now()
-			if c.backlog > 0 { // not earlier, or it would wait unread while the other member starts
+			if c.backlog > 0 { // The backlog is produced only now, or it would wait unread while the other member starts.
 				_, err := b.Fill("t", 0, c.backlog, 20)
 				require.NoError(t, err)
 			}

@@ -184,7 +184,7 @@ func TestStallTimeoutIgnoresASlowPartitionThatMakesProgress(t *testing.T) {
 			require.NoError(t, err)
 			all = append(all, msg)
 		}
-		for _, msg := range all { // 1.5 s in all, 50 ms each
+		for _, msg := range all { // takes 1.5 s in total, 50 ms for each message
 			testenv.WaitTicks(t, 1, 50*time.Millisecond)
 			require.NoError(t, msg.Commit())
 		}

@@ -521,7 +521,7 @@ func TestOffsetResetIsAdoptedAfterCoordinationTopicRecreation(t *testing.T) {
 	})
 }
 
-func TestMigrationKeepsItsOffsetIfTheFirstCommitFails(t *testing.T) {
+func TestWorkerStartsAtAnotherClientsOffsetEvenIfItsFirstCommitFails(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 100)

@@ -87,8 +87,8 @@ func (c *tracedConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// docs/contributing/architecture.md lists the round trips.
-func TestRoundTripsUntilTheFirstMessage(t *testing.T) {
+// docs/contributing/architecture.md lists the round trips that a worker needs to start.
+func TestStartupNeedsABoundedNumberOfRoundTripsUntilTheFirstMessage(t *testing.T) {
 	hasTopic := func(b *testEnv, _ int32) {
 		require.NoError(b.t, b.CreateTopic(marshal.MarshalTopic, lease.Shards, nil))
 	}

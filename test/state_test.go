@@ -131,7 +131,7 @@ func TestPrintStateWithASlowLoggerBlocksNothing(t *testing.T) {
 			})
 		}
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
-		waitForBalance(t, 4, m1, m2) // first, because it needs a moment in which no claim changes
+		waitForBalance(t, 4, m1, m2) // must precede the loop below, because it needs a moment in which no claim changes
 		wg.Go(func() {               // keeps claiming and releasing a partition
 			for clock.Sleep(ctx, time.Millisecond); ctx.Err() == nil; clock.Sleep(ctx, time.Millisecond) {
 				if claim, err := m1.Claim(ctx, "u", 1); err == nil {
@@ -280,7 +280,7 @@ func TestStateReportsHowLongAnotherMemberIsSilent(t *testing.T) {
 func TestStateShowsSilentOverdueParkedAndReplacedOwners(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
-		m := b.marshaler("a", marshal.WithLease(3*testTTL, 0)) // "silent" is shown for part of a lease only
+		m := b.marshaler("a", marshal.WithLease(3*testTTL, 0)) // an owner has the status "silent" for only part of a lease
 		b.consumer(m, marshal.ConsumerOptions{}, "t")
 		eventually(t, "claims", func() bool { return claimCount(m) == 4 })
 		c := b.observer()

@@ -57,7 +57,7 @@ func TestStatsCountWhatWasFetched(t *testing.T) {
 	assert.Empty(t, after.Partitions)
 }
 
-func TestStatsOfALaggingPartition(t *testing.T) {
+func TestStatsReportLagInFlightAndOldestAgeOfAPartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 1, 0, 100)

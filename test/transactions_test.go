@@ -79,7 +79,7 @@ func (b *testEnv) end(c *marshal.Consumer, group, topic string) {
 	eventually(b.t, "the end offset to be committed to Kafka", func() bool { at, _, _ := b.Committed(group, topic, 0); return at == end })
 }
 
-func TestInterleavedTransactionsAtBothIsolationLevels(t *testing.T) {
+func TestIsolationLevelDecidesWhichInterleavedTransactionsAreDelivered(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))

@@ -32,9 +32,9 @@ func TestCompactionGapsAreSkippedAndLagReachesZero(t *testing.T) {
 		}
 		left := map[int64]bool{
 			2: true, 3: true, // the first batch lacks its beginning
-			4: true, 7: true, // the second lacks its middle
-			8: true, 9: true, // the third lacks its end
-			16: true, 17: true, 18: true, 19: true, // the fourth is empty, and the fifth is complete
+			4: true, 7: true, // the second batch lacks its middle
+			8: true, 9: true, // the third batch lacks its end
+			16: true, 17: true, 18: true, 19: true, // the fourth batch is empty, and the fifth is complete
 		} // the last batch is empty too
 		for p := range int32(2) {
 			b.OnBatch("t", p, func(batch []byte) []byte {

@@ -232,7 +232,7 @@ func startOutOfRange(t *testing.T, at int64, whole bool, o marshal.ConsumerOptio
 	return b, m, b.consumer(m, o, "t"), seen
 }
 
-func TestOnOutOfRangePolicies(t *testing.T) {
+func TestOnOutOfRangeResetsToEarliestOrLatestOrFails(t *testing.T) {
 	for _, where := range []int64{10, 1000} {
 		t.Run(fmt.Sprint(where), func(t *testing.T) {
 			inBothModes := func(name string, test func(*testing.T, bool)) {

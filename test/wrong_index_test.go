@@ -40,7 +40,7 @@ func (s *oldShard) hideGroup(span time.Duration, last int64) {
 // An index says where each group's records are in a shard of the coordination topic. If it omits
 // records of a group, the group's offsets in Kafka reveal that, and the worker still finds the group's
 // state.
-func TestWrongShardIndexIsExposedByKafkasOffsets(t *testing.T) {
+func TestWorkerDetectsAWrongShardIndexFromKafkasCommittedOffsets(t *testing.T) {
 	for _, hidden := range rounds.First(1, []string{"the group", "its last run", "the group, and the offsets cannot be read"}) {
 		simulateSubtest(t, hidden, func(t *testing.T) {
 			s, last := newOldShard(t), int64(-1)

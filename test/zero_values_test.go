@@ -161,7 +161,7 @@ func plausibleArgument(ctx context.Context, typ reflect.Type) reflect.Value {
 	case typ.Kind() == reflect.Func:
 		v.Set(reflect.MakeFunc(typ, func([]reflect.Value) (results []reflect.Value) {
 			for out := range typ.Outs() {
-				results = append(results, reflect.Zero(out)) // which also stops an iterator
+				results = append(results, reflect.Zero(out)) // a zero result (false) also stops an iterator
 			}
 			return results
 		}))
@@ -199,7 +199,7 @@ func TestZeroValuePanicsNameTheConstructor(t *testing.T) {
 		pointer := reflect.PointerTo(typ)
 		for method := range pointer.Methods() {
 			receivers := map[string]reflect.Value{"zero": reflect.New(typ)}
-			if constructor != "" && strings.HasPrefix(typ.String(), "marshal.") { // as in a hook that runs before NewConsumer returns
+			if constructor != "" && strings.HasPrefix(typ.String(), "marshal.") { // also try a nil receiver, which a hook sees if it runs before NewConsumer returns
 				receivers["nil"] = reflect.Zero(pointer)
 			}
 			for kind, receiver := range receivers {

@@ -77,7 +77,7 @@ func TestStateShowsMembersOwnersOffsetsAndLag(t *testing.T) {
 	})
 }
 
-func TestStateAfterAllMembersHaveLeft(t *testing.T) {
+func TestStateShowsLagAfterAllMembersHaveLeft(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, _ := f.member("w1")
@@ -91,7 +91,7 @@ func TestStateAfterAllMembersHaveLeft(t *testing.T) {
 	})
 }
 
-func TestStateTableFormat(t *testing.T) {
+func TestStatePrintsMembersAndPartitionsAsTables(t *testing.T) {
 	now := time.Unix(1_700_000_000, 0)
 	member := func(client string, heard time.Duration, status string, overdue bool) marshal.InstanceState {
 		return marshal.InstanceState{Status: status, Instance: "0a0b0c0d", Client: client, Host: "h", TTL: 10 * time.Second, LastHeartbeat: now.Add(-heard), Parked: status == "parked" || status == "replaced", Overdue: overdue, Claims: 2}
@@ -198,7 +198,7 @@ func TestLogShowsRecordsAndTheirEffects(t *testing.T) {
 	})
 }
 
-func TestVerifySaysWhatCannotBeReplayed(t *testing.T) {
+func TestVerifyNamesGroupsWhoseHistoryIsTruncated(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, _ := f.member("w1")

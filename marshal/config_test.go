@@ -97,7 +97,7 @@ func TestConfigFileWithInvalidPropertiesIsRefused(t *testing.T) {
 	}
 }
 
-func TestBrokersFlagWithProtocolPrefix(t *testing.T) {
+func TestBrokersFlagAcceptsPlaintextPrefixButNotSASLOrCredentials(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		addr := testutil.NewCluster(t, testutil.WithTopic("__marshal", 32)).Addrs()[0]
 		for prefix, want := range map[string]int{"PLAINTEXT://": 0, "SASL_SSL://": 2, "user:hunter2@": 2} {

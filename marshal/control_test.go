@@ -38,7 +38,7 @@ func (f *fleet) countRecords() int {
 	return len(members) + others
 }
 
-func TestMistakesQueriesAndDryRunsWriteNothing(t *testing.T) {
+func TestControlCommandsWriteNothingOnBadInputNoOpOrDryRun(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, c := f.member("worker-1")

@@ -99,7 +99,7 @@ func (s *deadLetterGroup) supersededByOffset(flags string) map[int64]*bool {
 	return supersededByOffset
 }
 
-func TestDeadLettersReportsSupersededOrUnknown(t *testing.T) {
+func TestDeadLettersCommandReportsWhichMessagesAreSuperseded(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 		s.produce("a=bug b=bug b=poison a=ok")
@@ -118,7 +118,7 @@ func TestDeadLettersReportsSupersededOrUnknown(t *testing.T) {
 	})
 }
 
-func TestGroupsDistinguishesUnknownDeadLetterCountFromNone(t *testing.T) {
+func TestGroupsCommandDistinguishesUnknownDeadLetterCountFromZero(t *testing.T) {
 	simulateSubtest(t, "no topic", func(t *testing.T) {
 		s := newDeadLetterGroup(t, marshal.RunOptions{})
 		s.produce("a=ok")
@@ -141,7 +141,7 @@ func TestGroupsDistinguishesUnknownDeadLetterCountFromNone(t *testing.T) {
 	assert.Equal(t, "500+", (&waitingLetters{Count: 500, AtLeast: true}).cell())
 }
 
-func TestSlowDeadLetterCountsShareOneTimeBudget(t *testing.T) {
+func TestCountingDeadLettersOfManyGroupsStaysWithinOneTimeLimit(t *testing.T) {
 	const total, groups = 6 * time.Second, 50
 	b, spent := newCountBudget(total, groups), time.Duration(0)
 	assert.Equal(t, deadletters.TallyLimit, b.limit())
@@ -177,7 +177,7 @@ func TestWaitingReplayCommandIsNotCountedAsMember(t *testing.T) {
 	})
 }
 
-func TestGroupsMarksSilentMembers(t *testing.T) {
+func TestGroupsCommandMarksSilentMembers(t *testing.T) {
 	var out strings.Builder
 	members := []marshal.InstanceState{{Status: "alive"}, {Status: "silent"}, {Status: "overdue", Overdue: true}}
 	summary := summarize(&marshal.GroupState{State: marshal.State{Group: "g", Instances: members}})
@@ -192,7 +192,7 @@ func TestSuggestedCommandRepeatsErrorFilterAsTyped(t *testing.T) {
 	assert.Contains(t, tool.selection(), diagnose.Flag("error", typed))
 }
 
-func TestReplaySuggestsDiscardOnlyIfItMatchesNothingElse(t *testing.T) {
+func TestReplaySuggestsDiscardOnlyIfItWouldMatchJustTheFailures(t *testing.T) {
 	for _, c := range []struct {
 		flags   string
 		result  marshal.ReplayResult

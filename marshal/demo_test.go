@@ -70,7 +70,7 @@ func refuse(c *testutil.Cluster, key kmsg.Key, topic string, err *kerr.Error) {
 	c.Kfake().Fault(kfake.Fault{Keys: []kmsg.Key{key}, Topic: topic, Err: err, Count: -1})
 }
 
-func TestDemoThroughTLSAndSASLWithALongRoundTrip(t *testing.T) {
+func TestDemoSucceedsOverTLSAndSASLWithHighLatency(t *testing.T) {
 	t.Parallel()
 	const password = "a-demo-password"
 	// The demo takes about 18 s plus 300 round trips. Both round-trip times are long enough to make it
@@ -160,7 +160,7 @@ func TestDemoNamesAMissingPermission(t *testing.T) {
 }
 
 // The demo fails on its write to the coordination topic here, so that the test need not wait for the workers.
-func TestDemoSaysWhatAClusterLacks(t *testing.T) {
+func TestDemoReportsFeaturesAndPermissionsThatTheClusterLacks(t *testing.T) {
 	t.Parallel()
 	versions := kversion.V2_7_0()
 	versions.SetMaxKeyVersion(int16(kmsg.InitProducerID), -1)

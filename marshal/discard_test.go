@@ -88,7 +88,7 @@ func TestWhySuggestsCommandsThatReplayAndDiscard(t *testing.T) {
 	})
 }
 
-func TestDiscardWithoutAWorker(t *testing.T) {
+func TestDiscardWorksWhileNoWorkerIsRunning(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 		s.produce("a=bug b=bug c=bug p=poison")
@@ -170,7 +170,7 @@ func TestReplaySkipsDeadLettersDiscardedMeanwhile(t *testing.T) {
 	}
 }
 
-func TestDiscardAfterTheTopicWasRecreatedOnABrokerWithoutTopicIDs(t *testing.T) {
+func TestDiscardWorksOnARecreatedDeadLetterTopicWithoutTopicIDs(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		cluster := testutil.NewCluster(t, testutil.WithKafkaVersion("2.6.0"), testutil.WithTopic("orders", 1), testutil.WithTopic("dead", 1))
 		s := &deadLetterGroup{fleet: &fleet{t, cluster}, options: marshal.RunOptions{DeadLetterTopic: "dead"}}
@@ -231,7 +231,7 @@ func TestWhyWorksIfDeadLettersCannotBeCounted(t *testing.T) {
 	}
 }
 
-func TestWhyIsSilentAboutDeadLettersWithoutATopic(t *testing.T) {
+func TestWhyOmitsDeadLettersIfThereIsNoDeadLetterTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		s := newDeadLetterGroup(t, marshal.RunOptions{})
 		s.produce("a=ok")

@@ -198,7 +198,7 @@ func TestAGroupWithoutWorkersKeepsItsLagWhenItsOffsetsExpire(t *testing.T) {
 	})
 }
 
-func TestDroppedTopicStaysOutOfLagDuringRestart(t *testing.T) {
+func TestTopicWithDeletedOffsetsStaysOutOfLagDuringRestart(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		g := newTwoTopicGroup(t, "g", marshal.ConsumerOptions{})
 		g.deleteOffsets("old", 0, 1)

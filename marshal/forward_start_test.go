@@ -34,7 +34,7 @@ func TestForwardParsesStartFlag(t *testing.T) {
 	}
 }
 
-func TestForwardRefusesStartZeroUntilEveryPartitionHasAnOffset(t *testing.T) {
+func TestForwardRefusesAmbiguousStartFlag0WithoutCommittedOffsets(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		client, err := kafka.Dial(timeoutContext(t), "test", f.Addrs(), f.Config("test"))
@@ -54,7 +54,7 @@ func TestForwardRefusesStartZeroUntilEveryPartitionHasAnOffset(t *testing.T) {
 	})
 }
 
-func TestForwardKeepsAGroupThatHasWhiteSpaceInItsName(t *testing.T) {
+func TestForwardKeepsWhiteSpaceInAGroupNameOnlyIfThatGroupExists(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		client, err := kafka.Dial(timeoutContext(t), "test", f.Addrs(), f.Config("test"))

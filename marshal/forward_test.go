@@ -44,7 +44,7 @@ func parseForwardWith(args string, variables ...string) (*forwardSettings, *tool
 
 const forwardFlags = "-brokers localhost:9092 -group billing -topic orders -url http://localhost:8080/orders "
 
-func TestForwardDefaultsMatchReadmeWorker(t *testing.T) {
+func TestForwardDefaultsMatchTheOptionsInTheReadme(t *testing.T) {
 	s, _, err := parseForwardWith(forwardFlags)
 	require.NoError(t, err)
 	readme, err := os.ReadFile("../README.md")
@@ -237,7 +237,7 @@ func TestForwardWritesRepliesAndDeadLettersAndReplays(t *testing.T) {
 	})
 }
 
-func TestForwardWaitsForTheRightCredential(t *testing.T) {
+func TestForwardRetries401UntilTheHeaderFileHasTheRightCredential(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f, path := newFleet(t, testutil.WithTopic("dlq", 1)), filepath.Join(t.TempDir(), "headers")
 		require.NoError(t, os.WriteFile(path, []byte("Authorization: Bearer old-secret\n"), 0o600))
@@ -325,7 +325,7 @@ func TestForwardDrainsWhileTheServiceStops(t *testing.T) {
 	})
 }
 
-func TestForwardExitCodesWhenKafkaIsUnreachable(t *testing.T) {
+func TestForwardWithoutKafkaExitsWith3OnTimeoutAnd0OnSignal(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		args := []string{"-brokers", testenv.RefusingAddr(t), "-group", "g", "-topic", "orders", "-url", "http://" + testenv.RefusingAddr(t)}
 		assert.Zero(t, startForwarder(t, args...).stop(), "a signal while the forwarder connects should give exit code 0")

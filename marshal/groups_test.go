@@ -65,7 +65,7 @@ func (f *fleet) listWithLatency(roundTrip time.Duration) (listed []groupSummary,
 	return listed, time.Since(start)
 }
 
-func TestGroupsListsManyGroupsQuicklyOverSlowNetwork(t *testing.T) {
+func TestGroupsCommandListsManyGroupsQuicklyOverSlowNetwork(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		listed, took := stoppedGroups(t, 160, true, "orders").listWithLatency(100 * time.Millisecond)
 		assert.Less(t, took, 10*time.Second)
@@ -81,7 +81,7 @@ func TestGroupsListsManyGroupsQuicklyOverSlowNetwork(t *testing.T) {
 	})
 }
 
-func TestWhyAndGroupsReadHistoryOnlyOnce(t *testing.T) {
+func TestWhyAndGroupsCommandsReadCoordinationTopicOnlyOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := stoppedGroups(t, 1, false, "orders")
 		fetches := func(args ...string) int {
@@ -96,7 +96,7 @@ func TestWhyAndGroupsReadHistoryOnlyOnce(t *testing.T) {
 	})
 }
 
-func TestGroupsDoesNotWaitForUnavailableCoordinator(t *testing.T) {
+func TestGroupsCommandDoesNotWaitForUnavailableCoordinator(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := stoppedGroups(t, 40, false, "orders", "other")
 		f.Kfake().Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.OffsetFetch}, Err: kerr.CoordinatorLoadInProgress, Count: -1})

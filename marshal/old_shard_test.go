@@ -94,7 +94,7 @@ func (f *agedFleet) checkQueries(running string, maxBytes int64, maxTime time.Du
 	}
 }
 
-func TestCommandsReadLongHistoryOnceAndUseItsIndex(t *testing.T) {
+func TestCommandsReadALongCoordinationHistoryOnceAndUseItsIndex(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newAgedFleet(t)
 		names := testenv.GroupsInShard(f.shard, "busy", 2)
@@ -109,7 +109,7 @@ func TestCommandsReadLongHistoryOnceAndUseItsIndex(t *testing.T) {
 	})
 }
 
-func TestHistorySearchTimesOutOnlyWithExplicitTimeout(t *testing.T) {
+func TestCoordinationTopicSearchTimesOutOnlyIfTimeoutFlagIsSet(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newAgedFleet(t)
 		f.runJob()

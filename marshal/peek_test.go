@@ -98,7 +98,7 @@ func TestPeekSaysWhyThereIsNoMessage(t *testing.T) {
 	})
 }
 
-func TestPeekOfAMessageWithoutATimestamp(t *testing.T) {
+func TestPeekPrintsNoneForAMissingTimestamp(t *testing.T) {
 	var out bytes.Buffer
 	require.NoError(t, printMessage(&out, &sarama.ConsumerMessage{Topic: "t"}))
 	assert.Contains(t, out.String(), "timestamp: none\n")

@@ -253,7 +253,7 @@ func oldHeaders(group, topic, offset, cause string) (headers []kmsg.Header) {
 	return headers
 }
 
-func TestDeadLettersOfOlderWorkersInASharedTopic(t *testing.T) {
+func TestOldFormatDeadLettersAreListedAndReplayedFromASharedTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		s := newDeadLetterGroup(t, marshal.RunOptions{})
 		_, err := s.Produce("orders", 0, testutil.Message{Key: []byte("\x00k"), Value: []byte("v"), Time: time.UnixMilli(1_700_000_000_000)})
@@ -292,7 +292,7 @@ func TestDeadLettersOfOlderWorkersInASharedTopic(t *testing.T) {
 	})
 }
 
-func TestMistakesInDeadLetterCommandsWriteNothing(t *testing.T) {
+func TestDeadLetterCommandsWriteNothingOnBadInput(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 		s.produce("a=bug")
@@ -329,7 +329,7 @@ func TestMistakesInDeadLetterCommandsWriteNothing(t *testing.T) {
 	})
 }
 
-func TestDeadLettersTimesOutWithoutProgress(t *testing.T) {
+func TestDeadLettersCommandTimesOutWithoutProgress(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
 		s.produce("a=bug")

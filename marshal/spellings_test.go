@@ -14,7 +14,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-func TestParseDuration(t *testing.T) {
+func TestParseDurationAcceptsDaysWeeksAndISO8601(t *testing.T) {
 	for text, hours := range map[string]time.Duration{"2h": 2, "1d": 24, "1.5d": 36, "1w1d1h": 193, "P1D": 24, "PT60M": 1, "p1dt1h0m0s": 25} {
 		d, ok := parseDuration(text)
 		assert.True(t, ok, text)
@@ -26,7 +26,7 @@ func TestParseDuration(t *testing.T) {
 	}
 }
 
-func TestParseTimestamp(t *testing.T) {
+func TestParseTimestampAcceptsDatesTimeZonesAndUnixMilliseconds(t *testing.T) {
 	for text, wantZone := range map[string]bool{
 		"2026-01-31T00:00:00.000": false, "2026-01-31 00:00": false, "2026-01-31": false, "1769817600000": false,
 		"2026-01-31t00:00:00z": true, "2026-01-31T01:00:00.000+01": true, "2026-01-31T05:30:00+0530": true, "2026-01-31 00:00:00 UTC": true,
@@ -84,7 +84,7 @@ func TestSeekSuggestsNamesForMisspelledGroupOrTopic(t *testing.T) {
 	})
 }
 
-func TestVersionFlag(t *testing.T) {
+func TestVersionFlagPrintsTheVersion(t *testing.T) {
 	for _, args := range []string{"--version", "-version", "state --version"} {
 		code, out, _ := runCommand(t, strings.Fields(args)...)
 		assert.Zero(t, code, args)

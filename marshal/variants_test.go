@@ -16,8 +16,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// An effect is the expected way in which a flag reads a variant of its value. No effect allows a value
-// to be misread silently.
+// An effect is what a flag is expected to do with a mistyped value (see variants). No effect allows a
+// value to be misread silently.
 type effect int
 
 const (

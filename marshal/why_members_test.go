@@ -8,7 +8,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-func TestWhyDoesNotCallAKilledMemberRunning(t *testing.T) {
+func TestWhyDoesNotReportAKilledMemberAsRunning(t *testing.T) {
 	owner, successor := marshal.InstanceState{Status: "alive", Claims: 2}, marshal.InstanceState{Status: "alive"}
 	for want, members := range map[string][]marshal.InstanceState{
 		"2 running members":             {owner, owner},

@@ -120,7 +120,7 @@ func TestABacklogDoesNotDelayAnotherTopic(t *testing.T) {
 	}
 }
 
-func TestABacklogDoesNotDelayTheMessagesThatALiveTopicHasAtTheStart(t *testing.T) {
+func TestABacklogDoesNotDelayASmallerBacklogOfAnotherTopic(t *testing.T) {
 	live := backlog{Partitions: 1, Batches: 500, Sizes: []int{2 * kB}, Message: 2 * kB}
 	forEachReadMode(t, heavyBacklog.withTopics(live), func(t *testing.T, c *backlogFixture) {
 		c.setCallTimes(time.Second, 4*ms)
@@ -171,7 +171,7 @@ func TestAHangingBacklogDoesNotDelayOtherTopics(t *testing.T) {
 
 // Each of the 20 keys of the second topic needs ten calls of a second. To run the keys concurrently,
 // that topic must hold more memory than its partitions' shares.
-func TestAHangingBacklogDoesNotLimitTheKeysOfAnotherTopic(t *testing.T) {
+func TestAHangingBacklogDoesNotLimitAnotherTopicsConcurrency(t *testing.T) {
 	keyed := backlog{Partitions: 2, Sizes: []int{100 * kB}, Message: 5 * kB}
 	withBacklog(t, keyed.with(func(b *backlog) { b.Partitions, b.Batches = 100, 2 }).withTopics(keyed), func(t *testing.T, c *backlogFixture) {
 		c.co = smallMemory
@@ -183,8 +183,8 @@ func TestAHangingBacklogDoesNotLimitTheKeysOfAnotherTopic(t *testing.T) {
 	})
 }
 
-// The blocked messages keep t the topic that uses the most memory, however long its healthy partition waits.
-func TestATopicWithBlockedPartitionsIsStillFetched(t *testing.T) {
+// Topic t's blocked messages make it the topic that uses the most memory, however long its healthy partition waits.
+func TestHealthyPartitionIsFetchedThoughTheRestOfItsTopicIsBlocked(t *testing.T) {
 	endless := backlog{Partitions: 40, Batches: 30, Sizes: []int{90 * kB}, Message: 45 * kB}
 	withBacklog(t, backlog{Partitions: 40, Spare: 1, Batches: 1, Sizes: []int{90 * kB}, Message: 90 * kB}.withTopics(endless), func(t *testing.T, c *backlogFixture) {
 		healthy := int32(c.Partitions)
@@ -209,7 +209,7 @@ func TestATopicWithBlockedPartitionsIsStillFetched(t *testing.T) {
 // The network link limits the backlog, so the backlog's topic never uses much memory, and its
 // partitions fill every request. The other topic uses far more memory, which its blocked partitions
 // hold.
-func TestABacklogDoesNotDelayATopicWithBlockedPartitionsOnAFullLink(t *testing.T) {
+func TestABacklogDoesNotDelayAPartlyBlockedTopicOnASaturatedNetwork(t *testing.T) {
 	type setup struct {
 		way               readMode
 		postpone          bool
@@ -279,7 +279,7 @@ func (c *backlogFixture) block(partitions []int32, postpone bool) {
 
 // The first topic fills the memory while its calls hang, and its fetched batches are discarded to make
 // room for the backlog. By the time the calls return, no partition is waiting for memory.
-func TestABacklogDoesNotDelayPartitionsThatWereBlockedOnAFullLink(t *testing.T) {
+func TestABacklogDoesNotDelayUnblockedPartitionsOnASaturatedNetwork(t *testing.T) {
 	b := backlog{Partitions: 30, Batches: 2, Sizes: []int{125 * kB}, Message: 5 * kB, Distance: distance{roundTrip: ms, bandwidth: mB}}
 	forEachReadMode(t, b.withTopics(backlog{Partitions: 48, Sizes: []int{60 * kB}, Message: 60 * kB}), func(t *testing.T, c *backlogFixture) {
 		c.co.MaxBufferedBytes, c.co.MaxBytes = 4<<20, 128<<10
@@ -300,7 +300,7 @@ func TestABacklogDoesNotDelayPartitionsThatWereBlockedOnAFullLink(t *testing.T) 
 }
 
 // The first topic has filled whole fetch requests on its own. That must not lower its priority once it has caught up.
-func TestABacklogDoesNotDelayATopicThatHasCaughtUpOnAFullLink(t *testing.T) {
+func TestABacklogDoesNotDelayACaughtUpTopicOnASaturatedNetwork(t *testing.T) {
 	scale := int(rounds.Count(1, 8)) // divides the sizes and the bandwidth, so the times stay the same
 	for name, holdsMessages := range rounds.Cases(t, map[string]bool{"it is idle": false, "some calls hang": true}, "some calls hang") {
 		t.Run(name, func(t *testing.T) {
@@ -404,7 +404,7 @@ func (c *backlogFixture) commitInRounds() {
 // lockstepApps lists applications that need a batch of every partition at once.
 var lockstepApps = map[string]func(*backlogFixture){"a merge": (*backlogFixture).readRoundRobin, "commits in rounds": (*backlogFixture).commitInRounds}
 
-func TestAnApplicationGetsABatchOfEveryPartitionIfTheyFit(t *testing.T) {
+func TestAllPartitionsAreDeliveredAtOnceIfABatchOfEachFitsInMemory(t *testing.T) {
 	for name, read := range rounds.Cases(t, lockstepApps, "a merge") {
 		t.Run(name, func(t *testing.T) {
 			withBacklog(t, heavyBacklog.with(func(b *backlog) { b.Batches = 2 }), func(t *testing.T, c *backlogFixture) {
@@ -420,7 +420,7 @@ func TestAnApplicationGetsABatchOfEveryPartitionIfTheyFit(t *testing.T) {
 
 // Round trips limit each partition's speed, so the first partitions prefetch into the memory that the
 // others will need.
-func TestPrefetchedBatchesMakeRoomForPartitionsThatAMergeNeeds(t *testing.T) {
+func TestPrefetchingDoesNotStallAnApplicationThatMergesPartitions(t *testing.T) {
 	far := backlog{Partitions: 55, Batches: 6, Sizes: []int{100 * kB}, Message: kB, Distance: distance{roundTrip: 30 * ms}}
 	for name, read := range rounds.Cases(t, lockstepApps, "a merge") {
 		t.Run(name, func(t *testing.T) {
@@ -477,7 +477,7 @@ func TestHealthySuggestsASufficientMaxBufferedBytes(t *testing.T) {
 
 func healthOf(w *process) string { return fmt.Sprint(w.c.Healthy()) }
 
-func TestFetchedBatchesAreRarelyDiscardedOnceAllPartitionsStart(t *testing.T) {
+func TestRefetchesAreRareOnceEveryPartitionHasHadAHandlerCall(t *testing.T) {
 	endless := manyPartitions.with(func(b *backlog) { b.Spare, b.Message = 0, 100 })
 	for _, call := range rounds.First(1, []time.Duration{20 * time.Second, time.Second}) {
 		t.Run(call.String(), func(t *testing.T) {

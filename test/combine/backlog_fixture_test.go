@@ -475,7 +475,7 @@ func (c *backlogFixture) checkMemoryAndHealth() {
 	}
 	if strings.HasPrefix(string(c.way), "Run") && oneEach > limit/16 {
 		exceedShares := oneEach > limit/2
-		if limit = max(limit, 4<<20); exceedShares { // such messages may fill the limit by themselves, in addition to the batches
+		if limit = max(limit, 4<<20); exceedShares { // one large message per partition may fill the limit, in addition to the fetched batches
 			limit += min(oneEach, limit)
 		}
 	}

@@ -16,7 +16,7 @@ type mixture struct {
 	Way    readMode
 	Memory int // MaxBufferedBytes
 
-	// These are set only if the network link is the bottleneck.
+	// MaxBytes and Postpone are set only if the network link is the bottleneck.
 	MaxBytes int
 	Postpone bool // Run's handler postpones blocked messages, instead of hanging
 }
@@ -210,8 +210,9 @@ func (m mixture) needsLessThanItsShare(p topicPlan) bool {
 		busy = max(p.Partitions*p.Batches, liveBatches)
 	}
 	shared := m.Memory * 3 / 4
-	// Discards are rate-limited, so such a large batch cannot be discarded in time. Only the eighth of
-	// the memory that is reserved for partitions with small requests is then certain to be available.
+	// A worker limits how fast it discards fetched batches, so a very large batch cannot be discarded
+	// in time. The topics can then rely only on the eighth of the memory that is reserved for
+	// partitions with small requests.
 	if slices.ContainsFunc(m.Topics, func(other topicPlan) bool { return other.Sizes[0] > m.Memory/8 }) {
 		shared = m.Memory / 8
 	}

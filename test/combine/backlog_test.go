@@ -82,8 +82,9 @@ func TestALaggingWorkerDownloadsItsBacklogOnce(t *testing.T) {
 	}
 }
 
-// With such batches, no response reveals the size of the next one, so each request must allow for a large one.
-func TestSmallBatchesAmongOnesAboveMaxBytesCauseNoRefetches(t *testing.T) {
+// Small batches are mixed with batches above MaxBytes. No response then reveals the size of the next
+// batch, so each request must allow for a large one.
+func TestMixOfSmallAndOversizedBatchesCausesNoRefetches(t *testing.T) {
 	withBacklog(t, backlog{Partitions: 1, Batches: 100, Sizes: []int{25 * kB, 300}, Message: 5 * kB}, func(t *testing.T, c *backlogFixture) {
 		c.co.MaxBytes = 20 * kB
 		c.join("a")
@@ -113,7 +114,7 @@ func franzGoTimes(t *testing.T, b backlog, options ...kgo.Opt) (fromStart, fromD
 	return fromStart, fromData
 }
 
-func TestADistantWorkerKeepsUpWithFranzGo(t *testing.T) {
+func TestAWorkerKeepsUpWithFranzGoOverAHighLatencyNetwork(t *testing.T) {
 	far := distance{roundTrip: 100 * ms, bandwidth: 60 * mB}
 	cases := map[string]backlog{
 		"100 partitions with 950 KB": {Partitions: 100, Batches: 2, Sizes: []int{950 * kB}, Message: 50 * kB, Distance: far},
@@ -139,7 +140,7 @@ func TestADistantWorkerKeepsUpWithFranzGo(t *testing.T) {
 	}
 }
 
-func TestFetchesGrowWhenTheyLimitThroughput(t *testing.T) {
+func TestFetchSizeGrowsWhenItLimitsThroughput(t *testing.T) {
 	type race struct {
 		backlog
 		maxBytes int32
@@ -221,7 +222,7 @@ func TestASlowFetchResponseAmongQuickOnesDoesNotLookStuck(t *testing.T) {
 	})
 }
 
-func TestIdlePartitionsDoNotSlowADistantBacklog(t *testing.T) {
+func TestIdlePartitionsDoNotSlowABacklogOverAHighLatencyNetwork(t *testing.T) {
 	b := backlog{Partitions: 2, Batches: 100, Sizes: []int{100 * kB}, Message: 50 * kB, Distance: distance{roundTrip: 100 * ms}}
 	var took []time.Duration
 	for _, b.Spare = range []int{0, 200} {
@@ -232,12 +233,13 @@ func TestIdlePartitionsDoNotSlowADistantBacklog(t *testing.T) {
 		})
 	}
 	t.Logf("%v alone and %v among idle partitions", took[0], took[1])
-	// An equal share of the memory holds one batch. A partition limited to that would need ninety more round trips.
+	// If all partitions shared the memory equally, the lagging one would have room for one batch, and
+	// would need ninety more round trips.
 	assert.Less(t, took[1], took[0]+15*b.Distance.roundTrip)
 }
 
 // The partition's first requests ask only for its small share of the memory, or for one batch if the sizes vary.
-func TestFetchesGrowQuicklyForAPartitionThatStartsToLag(t *testing.T) {
+func TestFetchSizeGrowsQuicklyForAPartitionThatStartsToLag(t *testing.T) {
 	for name, sizes := range rounds.Cases(t, map[string][]int{"even": {5 * kB}, "uneven": {500, 9 * kB}}, "uneven") {
 		t.Run(name, func(t *testing.T) {
 			b := backlog{Partitions: 1, Spare: 100, Sizes: sizes, Message: 5 * kB, Distance: distance{roundTrip: 100 * ms}}
@@ -270,7 +272,8 @@ func TestALargeMinBytesDoesNotSlowABacklog(t *testing.T) {
 	assert.Less(t, took[1], took[0]+3*b.Distance.roundTrip)
 }
 
-// These are a tenth of largeBatches and of the default MaxBufferedBytes, which makes tests cheaper to run.
+// manyPartitions and smallMemory are about a tenth of largeBatches and of the default MaxBufferedBytes,
+// which makes tests cheaper to run.
 var (
 	manyPartitions = backlog{Partitions: 100, Spare: 2, Batches: 3, Sizes: []int{90 * kB}, Message: 5 * kB}
 	smallMemory    = marshal.ConsumerOptions{MaxBufferedBytes: 6400 << 10, DrainTimeout: time.Second}

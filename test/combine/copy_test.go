@@ -68,6 +68,7 @@ func TestCopyThroughputComparedWithFranzGo(t *testing.T) {
 	}
 }
 
+// A backlog of outputs or dead letters is written with several concurrent Produce requests to a leader.
 func TestABacklogKeepsEveryLeaderBusy(t *testing.T) {
 	type busy struct {
 		way     writeMode
@@ -94,7 +95,7 @@ func TestABacklogKeepsEveryLeaderBusy(t *testing.T) {
 }
 
 // At this rate the producer would allow the leader a second concurrent request, but never needs one.
-func TestLightTrafficOpensNoFurtherConnections(t *testing.T) {
+func TestLightProduceTrafficOpensNoExtraConnections(t *testing.T) {
 	for _, way := range []writeMode{writeExactlyOnce, writePlain} {
 		t.Run(string(way), func(t *testing.T) {
 			withCopyJob(t, briefCopy.with(func(j *copyJob) { j.Way, j.Backlog = way, 0 }), func(t *testing.T, c *copyFixture) {
@@ -215,7 +216,7 @@ func TestProduceFaultsAtFullSpeedRepeatNoOutput(t *testing.T) {
 }
 
 // Kafka 3.6.1 verifies one request of a transaction at a time, and refuses the others (KAFKA-16386).
-func TestRefusedConcurrentVerificationsAbortNoTransaction(t *testing.T) {
+func TestTransactionsSurviveABrokerThatRefusesConcurrentProduces(t *testing.T) {
 	withCopyJob(t, briefCopy, func(t *testing.T, c *copyFixture) {
 		c.gateway.addFault(produceFault{faultKind: failsBeforeAppend, err: kerr.NetworkException, concurrent: true, count: math.MaxInt})
 		c.join("a")

@@ -49,7 +49,7 @@ func (s *fixture) crashUntilDeadLetterWith(poison int64, call func(context.Conte
 }
 
 // The first message of a re-created topic kills each owner before it has reported the new topic ID.
-func TestMaxCrashesAtTheStartOfARecreatedTopic(t *testing.T) {
+func TestMaxCrashesDeadLettersTheFirstMessageOfARecreatedTopic(t *testing.T) {
 	withRunAndRunBatch(t, 1, func(t *testing.T, s *fixture) {
 		s.ro = marshal.RunOptions{MaxCrashes: 3, DeadLetterTopic: "dlq"}
 		s.put(0, 5, distinctKey)
@@ -63,8 +63,9 @@ func TestMaxCrashesAtTheStartOfARecreatedTopic(t *testing.T) {
 	})
 }
 
-// Each owner resumes up to one heartbeat interval's worth of messages before the message that kills it.
-func TestMaxCrashesWithALongCommitInterval(t *testing.T) {
+// Each new owner resumes at an earlier offset than the message that kills it. The gap is at most the
+// number of messages that are handled in one heartbeat interval.
+func TestMaxCrashesFindsTheBadMessageDespiteALongCommitInterval(t *testing.T) {
 	for _, poison := range []int64{15, 175} {
 		t.Run(fmt.Sprint(poison), func(t *testing.T) {
 			withFixture(t, 1, func(t *testing.T, s *fixture) {
@@ -81,7 +82,7 @@ func TestMaxCrashesWithALongCommitInterval(t *testing.T) {
 // A call takes the same time whatever its size, as a bulk load does, and one message kills the process.
 // Finding that message must take MaxCrashes + 2 crashes, although batches are small while the next
 // owner watches the partition after a crash (see package isolate).
-func TestMaxCrashesWithSlowBatches(t *testing.T) {
+func TestMaxCrashesFindsTheBadMessageInSlowBatches(t *testing.T) {
 	for name, c := range rounds.Cases(t, map[string]struct {
 		order      marshal.Order
 		keys, size int
@@ -110,7 +111,7 @@ func TestMaxCrashesWithSlowBatches(t *testing.T) {
 
 // Each owner calls the handler again for the messages that stay unfinished. That takes longer than an
 // owner normally watches a partition after a crash (see package isolate).
-func TestMaxCrashesBehindUnfinishedMessages(t *testing.T) {
+func TestMaxCrashesFindsTheBadMessageBehindUnfinishedOnes(t *testing.T) {
 	postponed, refused := marshal.Postpone(time.Hour), marshal.RetryAfter(errShardDown, time.Hour)
 	for name, c := range rounds.Cases(t, map[string]struct {
 		ahead  int64

@@ -8,7 +8,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestReplayInARecreatedTopicWithoutAnIDHidesNoDeadLetter(t *testing.T) {
+func TestDeadLettersStayListedIfTheirTopicIsRecreatedWithoutTopicIDs(t *testing.T) {
 	withDeadLetters(t, func(t *testing.T, s *deadLetterFixture) {
 		s.replaySuccessfully(s.fail(3)...)
 		s.recreate(1)
@@ -21,7 +21,7 @@ func TestReplayInARecreatedTopicWithoutAnIDHidesNoDeadLetter(t *testing.T) {
 	}, testutil.WithKafkaVersion("2.7"))
 }
 
-func TestUnfinishedReplayHidesNoDeadLetterAfterRecreationWithoutID(t *testing.T) {
+func TestUnfinishedReplayHidesNoDeadLetterOfARecreatedDeadLetterTopic(t *testing.T) {
 	withDeadLetters(t, func(t *testing.T, s *deadLetterFixture) {
 		s.hold(s.fail(2)...)
 		s.recreate(1)
@@ -34,7 +34,7 @@ func TestUnfinishedReplayHidesNoDeadLetterAfterRecreationWithoutID(t *testing.T)
 	}, testutil.WithKafkaVersion("2.7"))
 }
 
-func TestFinishedDeadLettersStayFinishedWhenTopicIDsAppear(t *testing.T) {
+func TestReplayedOrDiscardedDeadLettersStayFinishedOnceBrokersAddTopicIDs(t *testing.T) {
 	withDeadLetters(t, func(t *testing.T, s *deadLetterFixture) {
 		s.fail(6)
 		s.replaySuccessfully(0, 1)
@@ -48,7 +48,7 @@ func TestFinishedDeadLettersStayFinishedWhenTopicIDsAppear(t *testing.T) {
 	})
 }
 
-func TestDeadLettersAreListedIfTheirTopicIsRecreatedAroundAnUpgrade(t *testing.T) {
+func TestDeadLettersStayListedIfTheirTopicIsRecreatedBeforeABrokerUpgrade(t *testing.T) {
 	withDeadLetters(t, func(t *testing.T, s *deadLetterFixture) {
 		s.fail(4)
 		s.replaySuccessfully(0, 1)
@@ -63,7 +63,7 @@ func TestDeadLettersAreListedIfTheirTopicIsRecreatedAroundAnUpgrade(t *testing.T
 	})
 }
 
-func TestAReplayIsContinuedAndNotRepeatedWhenTopicIDsAppear(t *testing.T) {
+func TestAReplayContinuesWithoutRepeatsOnceBrokersAddTopicIDs(t *testing.T) {
 	withDeadLetters(t, func(t *testing.T, s *deadLetterFixture) {
 		s.hold(s.fail(2)...)
 		s.upgrade()
@@ -74,7 +74,7 @@ func TestAReplayIsContinuedAndNotRepeatedWhenTopicIDsAppear(t *testing.T) {
 	})
 }
 
-func TestAReplayReportsWhatAnotherCommandHasDoneMeanwhile(t *testing.T) {
+func TestReplayResultCountsDeadLettersThatAnotherOperatorFinished(t *testing.T) {
 	for name, replay := range map[string]func(*deadLetterFixture, func(), ...int64) replayCounts{
 		"while it reads the source": func(s *deadLetterFixture, interfere func(), offsets ...int64) replayCounts {
 			return s.replayInterrupted(2, interfere, offsets...)

@@ -53,7 +53,7 @@ func (m produceFault) String() string {
 	return string(m.faultKind)
 }
 
-// addFault adds a fault. The function end removes it, and reports whether it has happened m.count times.
+// addFault adds a fault. The returned function removes the fault, and reports whether it has happened m.count times.
 func (g *gateway) addFault(m produceFault) (end func() bool) {
 	g.locked(func() { g.produceFaults = append(g.produceFaults, &m) })
 	return func() bool {

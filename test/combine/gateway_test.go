@@ -293,7 +293,7 @@ func (h header) encodeResponse(response kmsg.Response) []byte {
 	return h.appendResponse(nil, response)
 }
 
-// appendResponse is encodeResponse into an empty buffer.
+// appendResponse encodes a response as encodeResponse does, but into the given buffer, which must be empty.
 func (h header) appendResponse(buffer []byte, response kmsg.Response) []byte {
 	frame := kbin.AppendInt32(append(buffer, make([]byte, sizeBytes)...), h.correlation)
 	if response.IsFlexible() {

@@ -64,7 +64,7 @@ var doubts = map[string]doubt{
 // Worker a finishes offsets 1 and 2 of key k while offset 0 waits. Worker b gets a reason to doubt
 // those finished offsets, and stops if it redelivers offset 1. Worker c finishes the partition. The
 // last call for key k must be for offset 2.
-func TestInheritedRangesInDoubtStillEndAKeyOnItsNewestMessage(t *testing.T) {
+func TestNewestMessageOfAKeyIsHandledLastIfFinishedRangesAreInDoubt(t *testing.T) {
 	for name, doubt := range rounds.Cases(t, doubts, "the high watermark lags") {
 		for _, once := range []bool{false, true} {
 			for _, when := range []string{"before the start", "during OnAssigned"} {
@@ -140,7 +140,7 @@ func checkKeyAcrossThreeOwners(t *testing.T, s *fixture, doubt doubt, inHook boo
 
 // Claim.Progress in OnAssigned normally drops inherited ranges. Those that the transaction's checkpoint
 // covers must stay finished, because the checkpoint would restore them.
-func TestProgressKeepsTheFinishedRangesOfTheCheckpoint(t *testing.T) {
+func TestClaimProgressKeepsFinishedRangesThatATransactionCommitted(t *testing.T) {
 	withFixture(t, 1, func(t *testing.T, s *fixture) {
 		s.co.ExactlyOnce = true
 		s.put(0, 4, func(i int) string { return []string{"x", "x", "k", "k"}[i] })

@@ -147,7 +147,7 @@ func withLateSeekInEachMode(t *testing.T, f func(*testing.T, *lateSeekFixture)) 
 	}
 }
 
-func TestTheOwnerCorrectsALateSeekForADeletedTopic(t *testing.T) {
+func TestOwnerCorrectsASeekThatArrivesAfterItsTopicWasRecreated(t *testing.T) {
 	withLateSeekInEachMode(t, func(t *testing.T, l *lateSeekFixture) {
 		returned := l.seekAndRecreate()
 		l.putEverywhere(10)
@@ -175,7 +175,7 @@ func TestTheOwnerCorrectsALateSeekForADeletedTopic(t *testing.T) {
 	})
 }
 
-func TestALateSeekIsCorrectedAfterTwoRecreations(t *testing.T) {
+func TestALateSeekIsCorrectedIfTheTopicWasRecreatedTwice(t *testing.T) {
 	withLateSeekInEachMode(t, func(t *testing.T, l *lateSeekFixture) {
 		first := l.startWorker("a")
 		time.Sleep(time.Second)
@@ -192,7 +192,7 @@ func TestALateSeekIsCorrectedAfterTwoRecreations(t *testing.T) {
 	})
 }
 
-func TestTheNextOwnerCorrectsALateSeek(t *testing.T) {
+func TestNextOwnerCorrectsASeekThatArrivesAfterItsTopicWasRecreated(t *testing.T) {
 	for name, end := range map[string]func(*process){"stopped": (*process).stop, "killed": (*process).kill} {
 		t.Run(name, func(t *testing.T) {
 			withLateSeekInEachMode(t, func(t *testing.T, l *lateSeekFixture) {
@@ -246,7 +246,7 @@ func TestALateSeekSkipsNothingWhateverTheStartOffset(t *testing.T) {
 	}
 }
 
-func TestALateSeekDoesNotHideAValidSeek(t *testing.T) {
+func TestALateSeekOfADeletedTopicDoesNotUndoASeekOfTheNewTopic(t *testing.T) {
 	withLateSeekInEachMode(t, func(t *testing.T, l *lateSeekFixture) {
 		returned := l.seekAndRecreate()
 		l.putEverywhere(10)
@@ -266,7 +266,7 @@ func TestALateSeekDoesNotHideAValidSeek(t *testing.T) {
 	})
 }
 
-func TestSeekOfAStoppedGroupCorrectsALateSeek(t *testing.T) {
+func TestSeekOfAStoppedGroupOverridesALateSeekOfADeletedTopic(t *testing.T) {
 	withLateSeek(t, 1, func(t *testing.T, l *lateSeekFixture) {
 		returned := l.seekAndRecreate()
 		l.putEverywhere(10)
@@ -310,7 +310,7 @@ func (l *lateSeekFixture) workBriefly() *process {
 	return a
 }
 
-func TestALateSeekWithStaleMetadataLeavesKafkasOffsetAlone(t *testing.T) {
+func TestALateSeekWithAStaleTopicIDDoesNotChangeKafkasCommittedOffset(t *testing.T) {
 	withLateSeek(t, 1, func(t *testing.T, l *lateSeekFixture) {
 		l.co.ExactlyOnce, l.fails = true, "topic ID"
 		deleted := l.topicID()
@@ -402,7 +402,7 @@ func (l *lateSeekFixture) killAfterCommit(p *process) {
 	p.kill()
 }
 
-func TestABriefOwnerAfterALateSeekRepeatsNoOutput(t *testing.T) {
+func TestNoOutputRepeatsIfTheNextOwnerDiesSoonAfterALateSeek(t *testing.T) {
 	withBriefOwner(t, 1, func(l *lateSeekFixture, a *process, returned <-chan struct{}) {
 		a.stop()
 		<-returned
@@ -411,7 +411,7 @@ func TestABriefOwnerAfterALateSeekRepeatsNoOutput(t *testing.T) {
 	})
 }
 
-func TestAnOwnerThatDiesSoonAfterALateSeekRepeatsNoOutput(t *testing.T) {
+func TestNoOutputRepeatsIfTheOwnerDiesSoonAfterALateSeek(t *testing.T) {
 	withBriefOwner(t, 1, func(l *lateSeekFixture, a *process, returned <-chan struct{}) {
 		l.slowStart("a")
 		<-returned
@@ -419,7 +419,7 @@ func TestAnOwnerThatDiesSoonAfterALateSeekRepeatsNoOutput(t *testing.T) {
 	})
 }
 
-func TestABriefOwnerBeforeALateSeekRepeatsNoOutput(t *testing.T) {
+func TestNoOutputRepeatsIfAnOwnerStartsAndStopsJustBeforeALateSeek(t *testing.T) {
 	withBriefOwner(t, 1, func(l *lateSeekFixture, a *process, returned <-chan struct{}) {
 		a.stop()
 		l.k.Faults().Add(testutil.Fault{Client: "b", Do: testutil.Cut, Keys: []kmsg.Key{kmsg.AddOffsetsToTxn}})
@@ -431,7 +431,7 @@ func TestABriefOwnerBeforeALateSeekRepeatsNoOutput(t *testing.T) {
 }
 
 // The owner knows of a valid Seek, so its commit must keep the next owner from using the checkpoint.
-func TestABriefOwnerPreservesAValidSeekHiddenByALateSeek(t *testing.T) {
+func TestAValidSeekSurvivesALateSeekEvenIfTheOwnerThenDies(t *testing.T) {
 	withBriefOwner(t, 2, func(l *lateSeekFixture, a *process, returned <-chan struct{}) {
 		other, err := joinGroup(&link{k: l.k}, "other", "other", l.fixture)
 		must(l.t, err)

@@ -115,7 +115,7 @@ func (g *ledger) moveTo(next int) {
 	}
 }
 
-// resetTo is moveTo for an offset that a tool has committed to Kafka.
+// resetTo is like moveTo, for an offset that a tool has committed to Kafka.
 func (g *ledger) resetTo(next int) {
 	g.moveTo(next)
 	g.recorded, g.external = false, true

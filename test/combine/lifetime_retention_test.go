@@ -2,9 +2,9 @@ package combine
 
 import "time"
 
-// applyRetention removes old messages. It also updates the ledgers with what the retention of the data,
-// of Kafka's offsets and of the coordination topic allows by now. The script calls it after each
-// change, before workers can react.
+// applyRetention removes old messages. It also records in the ledgers what the group may have lost by
+// now, through the expiry of messages, of Kafka's offsets or of coordination records. The script calls
+// it after each change, before workers can react.
 func (l *lifetime) applyRetention() {
 	l.expireMessages()
 	l.mu.Lock()

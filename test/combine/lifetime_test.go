@@ -53,7 +53,7 @@ type lifetime struct {
 	history *log.Logger
 	mirror  *testenv.Mirror
 
-	// Only the script's goroutine uses these.
+	// Only the script's goroutine uses the fields in this block.
 	random    *rand.Rand
 	workers   []*lifetimeWorker // the running workers
 	processes sync.WaitGroup

@@ -96,7 +96,7 @@ func (s *fixture) operator() *marshal.Admin {
 	return cluster.Admin()
 }
 
-func TestAPartitionWaitsForThePendingOffsetOfItsPredecessor(t *testing.T) {
+func TestAPartitionWaitsForAnOffsetCommitInAnOpenTransaction(t *testing.T) {
 	const pending = "a transaction that commits this offset has not ended yet"
 	for _, c := range []struct{ commits, exactlyOnce, ranBefore bool }{
 		{true, false, false}, {false, false, false}, {true, true, false}, {false, true, false},
@@ -107,7 +107,7 @@ func TestAPartitionWaitsForThePendingOffsetOfItsPredecessor(t *testing.T) {
 				s := newMigrationFixture(fixture)
 				s.co.ExactlyOnce = c.exactlyOnce
 				s.put(0, 2, distinctKey)
-				if c.ranBefore { // Marshal ran earlier, and the deployment was rolled back
+				if c.ranBefore { // Marshal ran earlier, and the application then went back to its old consumer
 					first := s.start("first", func(context.Context, *process, []*marshal.Message) error { return nil })
 					require.True(t, within(time.Minute, func() bool { return s.committed(0) == 2 }))
 					first.stop()
@@ -146,7 +146,7 @@ func TestAPartitionWaitsForThePendingOffsetOfItsPredecessor(t *testing.T) {
 
 // The test injects the error for one partition, because the embedded broker would report every
 // partition of the group as unstable. Kafka does not.
-func TestAPendingOffsetDelaysOnlyItsOwnPartition(t *testing.T) {
+func TestAnOffsetInAnOpenTransactionDelaysOnlyItsOwnPartition(t *testing.T) {
 	for _, whole := range []bool{false, true} {
 		withFixture(t, 2, func(t *testing.T, fixture *fixture) {
 			s := newMigrationFixture(fixture)
@@ -169,7 +169,7 @@ func TestAPendingOffsetDelaysOnlyItsOwnPartition(t *testing.T) {
 	}
 }
 
-func TestPendingOffsetsDoNotMakeAStandbyWorkerUnhealthy(t *testing.T) {
+func TestAnOffsetInAnOpenTransactionLeavesAStandbyWorkerHealthy(t *testing.T) {
 	withFixture(t, 1, func(t *testing.T, fixture *fixture) {
 		s := newMigrationFixture(fixture)
 		s.put(0, 11, distinctKey)
@@ -192,7 +192,7 @@ func TestPendingOffsetsDoNotMakeAStandbyWorkerUnhealthy(t *testing.T) {
 	})
 }
 
-func TestAPendingOffsetThatWouldBeIgnoredDelaysNothing(t *testing.T) {
+func TestAnOffsetInAnOpenTransactionDelaysNoTakeoverOrSeek(t *testing.T) {
 	t.Run("takeover", func(t *testing.T) {
 		withFixture(t, 1, func(t *testing.T, fixture *fixture) {
 			s := newMigrationFixture(fixture)

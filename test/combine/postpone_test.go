@@ -63,7 +63,7 @@ func TestPostponedMessagesKeepAWorkerHealthyAndHandoversQuick(t *testing.T) {
 	})
 }
 
-func TestWhyMentionsMatchingDeadLettersWhenTheLastMessagesFail(t *testing.T) {
+func TestWhyMentionsRecentDeadLettersThatHadTheSameError(t *testing.T) {
 	withFixture(t, 1, func(t *testing.T, s *fixture) {
 		s.ro = marshal.RunOptions{MaxAttempts: 2, MaxOutage: time.Hour, DeadLetterTopic: "dlq"}
 		p := s.start("a", func(_ context.Context, _ *process, batch []*marshal.Message) error {

@@ -102,7 +102,7 @@ func TestRetryAfterALateCopyOfARefusedBatchIsDeduplicated(t *testing.T) {
 	})
 }
 
-func TestLateCopyOfASplitBatchRepeatsNothing(t *testing.T) {
+func TestLateCopyOfASplitProduceBatchDuplicatesNoRecord(t *testing.T) {
 	const n = 200
 	withAndWithoutExactlyOnce(t, "split", 1, func(t *testing.T, s *fixture) {
 		allow := s.gateway.refuseBatches(kerr.MessageTooLarge, func(b batch) bool { return b.Topic == "wide" && len(b.encoded) > 4*kB })

@@ -32,7 +32,7 @@ type largeMessage struct {
 
 const (
 	largeOffset   = 3
-	largePiece    = 100 * kB // the size of each of its outputs
+	largePiece    = 100 * kB // the size of each output of the large message
 	smallMessages = 30       // in each partition
 )
 

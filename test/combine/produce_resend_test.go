@@ -181,7 +181,7 @@ func TestRefusedOutputWithoutAKeyGoesToAnotherPartition(t *testing.T) {
 }
 
 // A record that is always refused is still found if every request is slow enough to be repeated.
-func TestARefusedRecordIsIsolatedDespiteASlowLeader(t *testing.T) {
+func TestARefusedRecordIsSeparatedFromItsBatchDespiteASlowLeader(t *testing.T) {
 	const n, bad = 8, 5
 	withGateway(t, 1, false, func(t *testing.T, s *fixture) {
 		s.gateway.refuseBatches(kerr.InvalidRecord, func(b batch) bool {

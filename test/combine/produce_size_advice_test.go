@@ -20,7 +20,7 @@ import (
 
 // A record compresses to half its size, which is below the limit. But its topic has compression.type=uncompressed,
 // so the broker checks the full size.
-func TestSizeAdviceFitsARecordThatTheBrokerDecompresses(t *testing.T) {
+func TestAdvisedSizeLimitSufficesIfTheBrokerDecompressesTheRecord(t *testing.T) {
 	noise := make([]byte, 70*kB)
 	rand.Read(noise)
 	value := hex.AppendEncode(nil, noise)

@@ -42,7 +42,7 @@ func (s *fixture) joinUnableToStart(id string, options marshal.ConsumerOptions) 
 	return b
 }
 
-func TestANewOwnerThatNeverStartsCommitsTheInheritedOffset(t *testing.T) {
+func TestNewOwnerCommitsTheInheritedOffsetEvenIfItNeverStartsReading(t *testing.T) {
 	for name, then := range map[string]func(b *reader){
 		"it stops":          func(b *reader) { b.m.Terminate() },
 		"its consumer ends": func(b *reader) { b.c.Terminate(true) },
@@ -59,7 +59,7 @@ func TestANewOwnerThatNeverStartsCommitsTheInheritedOffset(t *testing.T) {
 	}
 }
 
-func TestAnOwnerThatNeverStartsAfterASeekCommitsTheSeeksOffset(t *testing.T) {
+func TestOwnerCommitsTheOffsetOfASeekEvenIfItNeverStartsReading(t *testing.T) {
 	withFixture(t, 2, func(t *testing.T, s *fixture) {
 		s.finishWithoutKafkaCommits(s.co)
 		b := s.joinUnableToStart("b", s.co)

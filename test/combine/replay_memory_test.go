@@ -61,7 +61,7 @@ func (s *fixture) replayFirst(partition int32) (marshal.ReplayResult, error) {
 	return s.admin().ReplayMessage(ctx, "g", "t", partition, 0, marshal.ReplayOptions{})
 }
 
-func TestAReplayRunsWhilePostponedMessagesFillTheWorker(t *testing.T) {
+func TestAReplayRunsWhilePostponedMessagesFillTheWorkersMemory(t *testing.T) {
 	for _, size := range []int{1, 500_000} {
 		for _, once := range []bool{false, true} {
 			t.Run(fmt.Sprint(size, " bytes, ExactlyOnce ", once), func(t *testing.T) {
@@ -79,7 +79,7 @@ func TestAReplayRunsWhilePostponedMessagesFillTheWorker(t *testing.T) {
 	}
 }
 
-func TestOnlyALargeReplayWaitsForMemoryAndLogsIt(t *testing.T) {
+func TestReplayWaitsForMemoryOnlyForLargeMessagesAndLogsTheWait(t *testing.T) {
 	withFixture(t, 32, func(t *testing.T, s *fixture) {
 		const large = 600_000 // two of these exceed the quarter of the memory that is guaranteed to replays
 		s.startFullWorker(32, []int{large, large, large, 1}, func(_ context.Context, m *marshal.Message) error {

@@ -124,7 +124,7 @@ func (j *shortJob) join() *marshal.Marshaler {
 	return m
 }
 
-func TestAShortJobKeepsItsFinishedRangesDespiteRetention(t *testing.T) {
+func TestAShortLivedGroupKeepsItsFinishedRangesDespiteRetention(t *testing.T) {
 	stop := (*process).stop
 	park := func(p *process) {
 		p.allowedErr = marshal.ErrTerminated
@@ -184,7 +184,7 @@ func TestAShortJobKeepsItsFinishedRangesDespiteRetention(t *testing.T) {
 	}
 }
 
-func TestAShortJobKeepsItsCrashHistoryDespiteRetention(t *testing.T) {
+func TestAShortLivedGroupKeepsItsCrashHistoryDespiteRetention(t *testing.T) {
 	withShortJob(t, 1, func(t *testing.T, j *shortJob) {
 		j.put(0, 2, distinctKey)
 		j.run(2*time.Second, crash, "a")

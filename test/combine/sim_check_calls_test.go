@@ -92,7 +92,7 @@ func (p *pause) begin(d time.Duration) {
 	p.allowed = 1
 }
 
-// noteResult allows a call in place of the one that has returned, and one more.
+// noteResult records that a call has returned, which allows two more calls to start.
 func (p *pause) noteResult() { p.allowed += 2 }
 
 // noteWithdrawal allows one call in place of a call that has returned Postpone, but no additional one.

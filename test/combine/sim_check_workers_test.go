@@ -137,9 +137,10 @@ func (s *simulation) checkLimits() {
 	}
 }
 
-// checkMemory checks MaxBufferedBytes, with the excess that the manual allows. Partitions can use their
-// shares, which total half of the limit, even while others have borrowed them. Each partition can take
-// one large batch, and so can each fetch.
+// checkMemory checks that a worker's buffered bytes stay within MaxBufferedBytes, plus the excess that
+// the manual allows. The check allows an extra half of the limit, because each partition may use its
+// guaranteed share of the memory even when the worker is full. It also allows one large batch for each
+// partition, and one for each fetch in progress.
 func (s *simulation) checkMemory(w *worker, stats marshal.Stats) {
 	if s.Emit || s.Consumer.MaxBufferedBytes == 0 { // the outputs of running calls have no limit
 		return

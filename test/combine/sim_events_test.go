@@ -43,7 +43,7 @@ const (
 	eventElect      event = "elect"      // all leaders and coordinators move
 	eventRecreate   event = "recreate"
 
-	// No plan draws these. They are consequences of other events.
+	// No plan draws the following events. They are consequences of other events.
 	eventKill         event = "kill" // a message kills the process
 	eventDrainTimeout event = "drain timeout"
 	eventSeekInHook   event = "seek in OnAssigned"
@@ -342,7 +342,7 @@ func (s *simulation) seekBack(t target) {
 		if !earlier.done {
 			return
 		}
-		next.offset = min(next.offset, earlier.offset) // Kafka's offset may not show it yet
+		next.offset = min(next.offset, earlier.offset) // Kafka's committed offset may not reflect the earlier seek yet
 	}
 	s.seeks = append(s.seeks, next)
 	s.command(fmt.Sprintf("seek %d of %v to %d", len(s.seeks), t.place, next.offset), func(ctx context.Context) error {

@@ -361,7 +361,7 @@ func (s *simulation) currentFate(c *call, in *input) fate {
 	switch {
 	case s.down && (s.Run.MaxOutage > 0 || s.Run.MaxAttempts == 0):
 		return fateError
-	case s.down: // plain errors would make dead letters
+	case s.down: // with these options, ordinary errors during an outage would make dead letters
 		return pick(c.rng, fateRetryAfter, fateUnavailable)
 	case in.bad() && !s.isFixed(c, in), (in.fate == fateThrottled || in.fate == fateFailing) && s.phase == phaseEvents:
 		return in.fate

@@ -20,7 +20,7 @@ const (
 	fateGood fate = "good"
 	fateSlow fate = "slow" // its calls take slowCall
 
-	// These fail a few times, too few for a dead letter, and then succeed.
+	// Messages with these fates fail a few times, too few for a dead letter, and then succeed.
 	fateError       fate = "error"
 	fatePanic       fate = "panic"
 	fateGoexit      fate = "goexit"
@@ -130,7 +130,7 @@ func (s *simulation) addInput(p place) *input {
 	switch in.fate {
 	case fateError, fatePanic, fateGoexit, fateTimeout: // one attempt is left for the outage, and one to succeed
 		in.failuresLeft = 1 + r.IntN(cmp.Or(s.Run.MaxAttempts, 4)-2)
-	case fateRetryAfter, fateUnavailable: // these use no attempts
+	case fateRetryAfter, fateUnavailable: // these results do not count as attempts
 		in.failuresLeft = 1 + r.IntN(5)
 	}
 	if s.PostponeOneIn > 0 && oneIn(r, s.PostponeOneIn) {

@@ -21,7 +21,7 @@ func (s *simulation) seekLate(t target) {
 	tool, err := joinGroup(&link{k: s.broker.Cluster}, "tool", "tool", workerLog{s.history, "tool"})
 	must(s.t, err)
 	s.locked(func() { s.happened[eventRecreate]++ })
-	if !oneIn(t.rng, 4) { // the workers are unlikely to notice this topic before it is gone
+	if !oneIn(t.rng, 4) { // re-create the topic an extra time; the workers are unlikely to notice the short-lived topic in between
 		s.recreate(t.place.Topic)
 		s.produce(t.place, s.Burst)
 	}

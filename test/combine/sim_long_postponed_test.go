@@ -24,7 +24,7 @@ func (p *plan) chooseLongPostponed(r *rand.Rand) {
 		return
 	}
 	switch {
-	case p.KillerAt > 0: // their calls take longer than an owner watches a partition after a crash
+	case p.KillerAt > 0: // the calls for the postponed messages take longer than an owner watches a partition after a crash
 		p.LongPostponed, p.Run.RateLimit = 60, 4
 		p.KillerAt = p.LongPostponed + 1 + r.IntN(10)
 		p.Partitions, p.Backlog = 1, 80

@@ -182,7 +182,7 @@ func (p *plan) chooseEvents(r *rand.Rand) {
 	p.Events = []event{eventJoin, eventStop}
 	p.Events = append(p.Events, someOf(r, eventPause, eventLocalPause, eventDrain, eventSkip, eventReplay,
 		eventOutage, eventDeadLetterOutage, eventConcurrency, eventRate, eventStopAll, eventDiscard)...)
-	if oneIn(r, 2) { // otherwise no message may be repeated
+	if oneIn(r, 2) { // some plans get no faults, because the checks then forbid any redelivery
 		p.Events = append(p.Events, someOf(r, faults...)...)
 	}
 }

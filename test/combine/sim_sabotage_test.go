@@ -139,7 +139,7 @@ func TestSimulationNoticesBrokenPromises(t *testing.T) {
 	}
 }
 
-func TestSimulationAllowsOneResultPerReplayedDeadLetter(t *testing.T) {
+func TestSimulationChecksAllowOneOutputPerReplayedDeadLetter(t *testing.T) {
 	tests := map[string]struct {
 		replay          bool
 		copies, results int

@@ -60,7 +60,8 @@ func (p *plan) chooseWrites(r *rand.Rand) {
 		return
 	}
 	p.RequestLimit = p.Theme == themeFullMemory
-	// Most seeds without other faults get no faults of writes either, because the checks are stricter without faults.
+	// Most seeds that have no other faults get no write faults either, because the checks are stricter
+	// for a plan without faults.
 	if p.hasFaults() != oneIn(r, 4) || p.Theme == themeBusyOutputs {
 		p.WriteEvents = append(someOf(r, eventFailedWrite, eventInvalidWrite, eventQuota), eventLateWrite)
 	}

@@ -114,7 +114,7 @@ func (s *fixture) skip(offset int64) {
 	must(s.t, err)
 }
 
-func TestMaxCrashesWithAStoredOffset(t *testing.T) {
+func TestMaxCrashesFindsTheBadMessageIfOnAssignedSeeksToAStoredOffset(t *testing.T) {
 	for name, change := range rounds.Cases(t, map[string]func(*crashLoop){
 		"saved every 100": func(*crashLoop) {},
 		"saved always":    func(l *crashLoop) { l.every = 1 },
@@ -199,7 +199,7 @@ func TestMaxCrashesFindsTwoBadMessagesAfterAStoredOffset(t *testing.T) {
 	})
 }
 
-func TestSeekKeepsASkipOnlyFromThePartitionsOwnOnAssigned(t *testing.T) {
+func TestSeekCancelsASkipUnlessCalledFromThePartitionsOnAssigned(t *testing.T) {
 	for _, from := range []string{"its OnAssigned", "another partition's OnAssigned", "its OnRevoked", "outside"} {
 		t.Run(from, func(t *testing.T) {
 			withFixture(t, 2, func(t *testing.T, s *fixture) {

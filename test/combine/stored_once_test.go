@@ -123,7 +123,7 @@ func crash(p *process) {
 	<-p.done
 }
 
-func TestExactlyOnceRefusesAStoredOffsetAfterAnInterruptedOwner(t *testing.T) {
+func TestExactlyOnceRefusesToSkipToAStoredOffsetAfterAnUncleanStop(t *testing.T) {
 	for name, interrupt := range map[string]func(*storedOffsetFixture){
 		"crash":         func(o *storedOffsetFixture) { crash(o.startStuck()) },
 		"drain timeout": func(o *storedOffsetFixture) { o.startStuck().stop() },
@@ -178,7 +178,7 @@ func TestExactlyOnceRefusesAStoredOffsetAfterAnInterruptedOwner(t *testing.T) {
 	}
 }
 
-func TestExactlyOnceRefusesEveryWayToSkipAhead(t *testing.T) {
+func TestExactlyOnceRefusesToSkipToAStoredOffsetThroughAnyAPI(t *testing.T) {
 	seek := func(ctx context.Context, p *process, _ *marshal.Claim, to int64) error {
 		return consumerSeek(ctx, p, to)
 	}
@@ -232,7 +232,7 @@ func TestExactlyOnceAcceptsAStoredOffsetWhenNoOutputIsAtRisk(t *testing.T) {
 	}
 }
 
-func TestProgressOutsideOnAssignedIsAcceptedAfterACrash(t *testing.T) {
+func TestExactlyOnceAllowsClaimProgressOutsideOnAssignedAfterACrash(t *testing.T) {
 	withFixture(t, 1, func(t *testing.T, s *fixture) {
 		o := newStoredOffsetFixture(s)
 		crash(o.startStuck())
@@ -260,7 +260,7 @@ func (o *storedOffsetFixture) startRefused() (a *process, allow func()) {
 	return a, allow
 }
 
-func TestExactlyOnceRefusesAStoredOffsetAfterRefusedOutputs(t *testing.T) {
+func TestExactlyOnceRefusesToSkipToAStoredOffsetPastUnwrittenOutputs(t *testing.T) {
 	for name, handOver := range map[string]func(*testing.T, *process, *marshal.Claim){
 		"clean stop":                     func(_ *testing.T, a *process, _ *marshal.Claim) { a.stop() },
 		"clean stop with KeepPartitions": func(_ *testing.T, a *process, _ *marshal.Claim) { a.stop() },
@@ -300,7 +300,7 @@ func TestExactlyOnceRefusesAStoredOffsetAfterRefusedOutputs(t *testing.T) {
 	}
 }
 
-func TestExactlyOnceRefusesAStoredOffsetAfterASeekDropsMessages(t *testing.T) {
+func TestExactlyOnceRefusesToSkipToAStoredOffsetAfterASeekCancelsCalls(t *testing.T) {
 	withFixture(t, 1, func(t *testing.T, s *fixture) {
 		o := newStoredOffsetFixture(s)
 		var assigned atomic.Int32

@@ -168,7 +168,7 @@ func (s *fixture) handleBacklog(bad func(int64) bool, result error) {
 	time.Sleep(20 * time.Second)
 }
 
-func TestWhyCountsTheFewFailuresOfABacklog(t *testing.T) {
+func TestWhyCountsAFewFailingMessagesWithoutClaimingATotalOutage(t *testing.T) {
 	for name, bad := range badOffsetPatterns {
 		for _, maxOutage := range []time.Duration{0, time.Hour} {
 			t.Run(fmt.Sprint(name, " ", maxOutage), func(t *testing.T) {
@@ -212,7 +212,7 @@ func TestWhyReportsTheTruePercentageOfDeadLettersInABacklog(t *testing.T) {
 	})
 }
 
-func TestWhyShowsAStuckMessageBesideOthersOfItsPartition(t *testing.T) {
+func TestWhyReportsAStuckMessageAlongsideAnotherProblemOfItsPartition(t *testing.T) {
 	for otherCode, other := range map[string]error{
 		"dead_lettering": marshal.Permanent(errors.New("invalid")),
 		"postponed":      marshal.RetryAfter(errors.New("quota"), time.Hour),

@@ -52,7 +52,7 @@ func TestAServiceThatRejectsEverythingMakesFewDeadLetters(t *testing.T) {
 	}
 }
 
-func TestWhyNamesFlagsToCheckWithoutDeadLetterTopic(t *testing.T) {
+func TestWhySuggestsFlagsToCheckIfAllIsRejectedWithoutDeadLetterTopic(t *testing.T) {
 	simulate(t, 100, manyKeys, func(t *testing.T, s *harness) {
 		s.forward("first", s.serve(&service{behavior: refuses(http.StatusBadRequest, all)}), func(f *flags) { f.OnDeadLetter = nil })
 		time.Sleep(15 * time.Second)
@@ -78,7 +78,7 @@ func TestRejectionsAfterAnOutageMakeFewDeadLetters(t *testing.T) {
 	}
 }
 
-func TestALoneInvalidMessageIsADeadLetterAtOnce(t *testing.T) {
+func TestASingleInvalidMessageBecomesADeadLetterAtOnce(t *testing.T) {
 	simulate(t, 1, 1, func(t *testing.T, s *harness) {
 		s.forward("first", s.serve(&service{behavior: refuses(http.StatusUnprocessableEntity, all)}))
 		s.finish(5 * time.Second)
@@ -196,7 +196,7 @@ func TestAServiceThatCrashesOnEverythingMakesNoDeadLetters(t *testing.T) {
 	})
 }
 
-func TestCrashSuspectIsNoLongerSentAloneAfter429(t *testing.T) {
+func TestMessageSuspectedOfCrashesIsNoLongerSentAloneAfter429(t *testing.T) {
 	simulate(t, 3000, manyKeys, func(t *testing.T, s *harness) {
 		isRefused := func(v seenRequest) bool { return v.message == 0 }
 		s.forward("first", s.serve(&service{behavior: func(v seenRequest) behavior {

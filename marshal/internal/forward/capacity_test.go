@@ -18,7 +18,7 @@ import (
 
 const manyKeys = 1 << 30 // so many that each message has its own key
 
-func TestAFewSynchronousWorkersAreKeptBusyWithoutRepeats(t *testing.T) {
+func TestServiceWithFewWorkersIsKeptBusyWithoutRepeatedRequests(t *testing.T) {
 	simulate(t, 400, manyKeys, func(t *testing.T, s *harness) {
 		s.forward("first", s.serve(&service{behavior: takes(time.Second), workers: 4}))
 		time.Sleep(40 * time.Second)
@@ -181,7 +181,7 @@ func TestKeysThatAlwaysGet429DoNotSlowTheOthers(t *testing.T) {
 	}
 }
 
-func TestMixedLatenciesGetTheFullConcurrency(t *testing.T) {
+func TestMixOfFastAndSlowResponsesDoesNotLowerConcurrency(t *testing.T) {
 	simulate(t, 9000, manyKeys, func(t *testing.T, s *harness) {
 		s.forward("first", s.serve(&service{behavior: func(v seenRequest) behavior {
 			if v.message%10 == 0 {

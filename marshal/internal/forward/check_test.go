@@ -25,7 +25,7 @@ import (
 // dropTime is long enough for a new connection to get a request before it is closed.
 const dropTime = 2 * watchTime
 
-func TestDeadServicesWhosePortsOpenAtDifferentTimesGetNoPartitions(t *testing.T) {
+func TestForwarderGetsNoPartitionsIfItsDeadServiceOnlyOpensItsPort(t *testing.T) {
 	simulateFleet(t, 0, func(t *testing.T, f *fleet) {
 		f.add(f.workingService())
 		f.add(f.stoppedService())
@@ -124,7 +124,7 @@ func TestPOSTOnlyServiceGetsPartitionsOnlyIfNoOtherIsUp(t *testing.T) {
 	})
 }
 
-func TestTwoLatePOSTOnlyServicesHandleEveryMessage(t *testing.T) {
+func TestTwoPOSTOnlyServicesThatStartLateHandleEveryMessage(t *testing.T) {
 	for _, backlog := range rounds.First(1, []int{fleetKeys, 1, 0}) {
 		simulateFleet(t, backlog, func(t *testing.T, f *fleet) {
 			for range 2 {

@@ -17,7 +17,7 @@ const (
 	phpText = "\nFatal error: Uncaught Exception: db down in /srv/a.php:1\nStack trace:\n#0 {main}\n  thrown in /srv/a.php on line 1\n"
 )
 
-func TestWhyAndLogExplainWebFrameworkDefaults(t *testing.T) {
+func TestWhyAndLogExplainDefaultErrorResponsesOfWebFrameworks(t *testing.T) {
 	const aboutTheMessages = `The service accepts most messages, and gives that answer for these\. It should answer 422`
 	few := func(a behavior) func(seenRequest) behavior {
 		return func(v seenRequest) behavior {

@@ -211,7 +211,7 @@ func TestARateLimitIsShownOnlyWhileItHoldsRequestsBack(t *testing.T) {
 	})
 }
 
-func TestMetricsReportSuspensionWhileKafkaIsDown(t *testing.T) {
+func TestMetricsReportSuspendedDeliveryWhileKafkaIsDown(t *testing.T) {
 	simulate(t, 100, 4, func(t *testing.T, s *harness) {
 		w := s.forward("a", s.serve(&service{behavior: takes(time.Second)}))
 		get := s.scraper(w)

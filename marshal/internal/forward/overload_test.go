@@ -11,9 +11,9 @@ import (
 	. "github.com/kafka-marshal/marshal/marshal/internal/forward/flow/flowtest"
 )
 
-// TestLimitsSuitCommonServices checks the four promises of docs/forward-limits.md against services that
+// TestAdaptiveLimitsKeepTheirGuaranteesForCommonServices checks the four promises of docs/forward-limits.md against services that
 // are common and hard to adapt to. Most cases are measured much sooner than the promised recovery time.
-func TestLimitsSuitCommonServices(t *testing.T) {
+func TestAdaptiveLimitsKeepTheirGuaranteesForCommonServices(t *testing.T) {
 	const quick, second, minute = 20 * time.Millisecond, time.Second, time.Minute
 	backlog, live := Load{Forwarders: 1}, Load{Forwarders: 1, PerSecond: 50}
 	tooMany := Response{Status: http.StatusTooManyRequests}

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestPHPFatalErrorDetection(t *testing.T) {
+func TestPHPFatalErrorIsDetectedInResponseBody(t *testing.T) {
 	for page, want := range map[string]bool{
 		phpHTML: true, phpText: true, `{"total":` + phpText: true,
 		"PHP Fatal error:  Allowed memory size exhausted":                   true,

@@ -52,7 +52,7 @@ func TestStatusCodeDecidesCommitRetryOrDeadLetter(t *testing.T) {
 	}
 }
 
-func TestRetryAfter(t *testing.T) {
+func TestRetryAfterHeaderSetsTheRetryDelay(t *testing.T) {
 	now := time.Date(2026, 1, 31, 8, 0, 0, 0, time.UTC)
 	for value, want := range map[string]time.Duration{
 		"7": 7 * time.Second, "Sat, 31 Jan 2026 08:01:00 GMT": time.Minute, "99999999999999999999999": 24 * time.Hour,
@@ -143,7 +143,7 @@ func (c failsEarly) Write([]byte) (int, error) {
 	return 0, syscall.EPIPE
 }
 
-func TestResponseBeforeRequestBodyIsSentCounts(t *testing.T) {
+func TestEarlyResponseIsUsedEvenIfSendingTheRequestBodyFails(t *testing.T) {
 	const response = "HTTP/1.1 429 Too Many Requests\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
 	large := message(0, strings.Repeat("x", 900<<10))
 	synctest.Test(t, func(t *testing.T) {

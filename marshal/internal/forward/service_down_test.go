@@ -233,7 +233,7 @@ func TestAShortRequestTimeoutIsNoOutage(t *testing.T) {
 	}
 }
 
-func TestFailingMessageDoesNotPinPartitionIfServiceDiesLater(t *testing.T) {
+func TestPartitionWithAFailingMessageStillMovesIfServiceDiesLater(t *testing.T) {
 	const second = time.Second
 	for name, c := range rounds.Cases(t, map[string]struct {
 		behavior
@@ -367,7 +367,7 @@ func TestCrashSuspectWaitsForOtherMessagesAfterServiceRestart(t *testing.T) {
 
 // A forwarder keeps a partition whose message may be crashing services. If its service will not return,
 // marshal why advises a drain.
-func TestDrainMovesPartitionKeptForCrashSuspect(t *testing.T) {
+func TestDrainMovesAPartitionWhoseMessageIsSuspectedOfCrashes(t *testing.T) {
 	simulateFleet(t, 0, func(t *testing.T, f *fleet) {
 		for range 2 {
 			f.add(f.workingService())

@@ -11,7 +11,7 @@ import (
 
 // The user of marshal forward has flags and HTTP, and not the Go API. In every test, the harness also
 // checks that neither the log nor the problems that harness.why returns use a term of the Go API.
-func TestWhyAndLogDescribeProblemsByFlagsAndHTTP(t *testing.T) {
+func TestWhyAndLogDescribeProblemsInTermsOfFlagsAndHTTP(t *testing.T) {
 	const everywhere = ` for \d+s in 4 partitions on first\. `
 	message := func(n int) func(seenRequest) bool { return func(v seenRequest) bool { return v.message == n } }
 	always := func(a behavior) func(seenRequest) behavior { return func(seenRequest) behavior { return a } }
@@ -162,7 +162,7 @@ func TestWhySaysServiceRespondsWhenItRejectsEverything(t *testing.T) {
 	})
 }
 
-func TestWhyReportsPartitionsWaitingForProbesAsOneOutage(t *testing.T) {
+func TestWhyReportsAHangingServiceAsOneOutageAcrossPartitions(t *testing.T) {
 	simulateWithPartitions(t, 24, 100, manyKeys, func(t *testing.T, s *harness) {
 		s.forward("first", s.serve(&service{behavior: takes(time.Hour)}))
 		for range 2 {

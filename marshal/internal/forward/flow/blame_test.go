@@ -27,7 +27,7 @@ func deadLetters(c *Controller, n int, now time.Duration) (count int) {
 	return count
 }
 
-func TestRejectionsAreFinalOnlyWhileServiceAcceptsOthers(t *testing.T) {
+func TestRejectionsMakeDeadLettersOnlyWhileServiceAcceptsOthers(t *testing.T) {
 	c := New(defaults)
 	assert.Equal(t, 10, deadLetters(c, 1000, 0))
 	for range 100 {
@@ -40,7 +40,7 @@ func TestRejectionsAreFinalOnlyWhileServiceAcceptsOthers(t *testing.T) {
 	assert.Equal(t, 20, deadLetters(c, 1000, 0))
 }
 
-func TestRejectionsBecomeFinalAfterMaxOutage(t *testing.T) {
+func TestRejectionsMakeDeadLettersAfterMaxOutage(t *testing.T) {
 	c := New(defaults)
 	deadLetters(c, 100, 0)
 	// Suppose that an operator skips those messages. The rejections of the next day then wait for a
@@ -57,7 +57,7 @@ func TestRejectionsBecomeFinalAfterMaxOutage(t *testing.T) {
 	assert.Equal(t, 4, deadLetters(c, 100, day+time.Hour), "successes should restart the wait for MaxOutage")
 }
 
-func TestLastAttemptIsRepeatedThroughoutProxyOutage(t *testing.T) {
+func TestBadGatewayResponsesUseNoAttemptDuringAnOutage(t *testing.T) {
 	c := New(Config{Concurrency: 1, Timeout: timeout, MaxAttempts: 1, MaxOutage: time.Hour})
 	var h History
 	for now := time.Duration(0); now < time.Hour; now += 30 * time.Second {
@@ -71,7 +71,7 @@ func TestLastAttemptIsRepeatedThroughoutProxyOutage(t *testing.T) {
 
 // A broken connection counts against a message only if the message was sent alone, and the service has
 // accepted or rejected another message since the first break.
-func TestConnectionBreakCountsOnlyIfSentAloneAndServiceWorks(t *testing.T) {
+func TestMessageIsBlamedForACrashOnlyIfSentAloneToAWorkingService(t *testing.T) {
 	c := New(Config{Concurrency: 1, Timeout: timeout, MaxAttempts: 2})
 	var poison History
 	send(c, new(History), Accepted, 0) // this precedes the first break, so it does not show that the service still works
@@ -95,7 +95,7 @@ func TestConnectionBreakCountsOnlyIfSentAloneAndServiceWorks(t *testing.T) {
 
 // A service that has begun to drop every new request may still respond to one that it took earlier.
 // That response shows that the service works only if no other message's connection has broken.
-func TestEarlierRequestDoesNotProveServiceWorksIfOthersBreak(t *testing.T) {
+func TestLateResponseDoesNotProveServiceWorksIfOtherConnectionsBreak(t *testing.T) {
 	for others, want := range []Action{DeadLetter, KeyWaits} {
 		c := New(Config{Concurrency: 8, Timeout: timeout, MaxAttempts: 1})
 		earlier, h := c.Start(History{}, 1, 0), new(History)

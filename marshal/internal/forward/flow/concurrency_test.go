@@ -77,7 +77,7 @@ func TestForwardingGetsPastLongRunOfHangingMessages(t *testing.T) {
 	assert.Greater(t, m.measure(0, 10*time.Minute).Accepted, 1100)
 }
 
-func TestProbesGiveLongServiceQueueTimeToEmpty(t *testing.T) {
+func TestForwarderLetsALongServiceQueueEmptyAfterASlowdown(t *testing.T) {
 	m := model{workers: 1, takes: changes(20*ms, 2*time.Second)} // after the slowdown, the service needs eight minutes for 256 requests
 	assert.InDelta(t, 150, m.measure(12*time.Minute, 17*time.Minute).Accepted, 2)
 }
@@ -109,7 +109,7 @@ func TestServiceWithNonFIFOQueueIsKeptBusyWithoutDeadLetters(t *testing.T) {
 // The service slows down by a little more than a quarter of the timeout. The concurrency limit must
 // then fall to 1, because only there is the service's usual latency measured again. It must not hover
 // just above 1.
-func TestConcurrencyRecoversAfterSlowdownOfQuarterTimeout(t *testing.T) {
+func TestConcurrencyRecoversAfterLatencyRisesByAQuarterOfTheTimeout(t *testing.T) {
 	for _, trouble := range []Trouble{"", DeadInstance} {
 		for _, takes := range []time.Duration{8600 * ms, 12 * time.Second} {
 			report := Plan{

@@ -76,7 +76,7 @@ func TestProxyTimeoutIsLearnedAndForgotten(t *testing.T) {
 
 // A burst is a few requests in quick succession, which test whether the service really has a rate
 // limit. If few keys are healthy, most bursts have at most one success.
-func TestTwoBurstsWithASuccessLiftRateLimitAtMinimumRate(t *testing.T) {
+func TestMinimumRateLimitIsLiftedAfterTwoTrialBurstsHaveASuccess(t *testing.T) {
 	for limit, want := range map[float64]bool{minRate: true, lowRate: false} {
 		b := burst{paced: firstBurstGap}
 		b.beginIfDue(limit, 0)

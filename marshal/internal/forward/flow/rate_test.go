@@ -61,7 +61,7 @@ func TestForwardersSharingServiceRateLimitStayThrottled(t *testing.T) {
 	assert.Less(t, got.Refused, got.Accepted)
 }
 
-func TestRealRateLimitIsNotMistakenForOtherRefusals(t *testing.T) {
+func TestServiceRateLimitIsNotMistakenForRandomRefusals(t *testing.T) {
 	for name, p := range map[string]Plan{
 		"eight forwarders share it": {
 			Load: Load{Forwarders: 8, PerSecond: 100}, Instances: []int{70}, Takes: 2 * ms, Trouble: WindowLimit, Limit: 20,
@@ -85,7 +85,7 @@ func TestRealRateLimitIsNotMistakenForOtherRefusals(t *testing.T) {
 
 // A burst of requests waits in this service's queue for so long that even the lowest rate limit would
 // explain its successes. The forwarder must still recognize that the refusals are random.
-func TestRandomRefusalsAreRecognizedBehindSlowQueue(t *testing.T) {
+func TestRandomRefusalsOfASlowServiceAreNotMistakenForARateLimit(t *testing.T) {
 	p := Plan{
 		Load: Load{Forwarders: 1}, Instances: []int{2}, Queue: Apache, Takes: 2200 * ms,
 		Trouble: ByChance, Share: 0.84, Stage: InWorker, Refusal: Response{Status: 429}, From: 10 * time.Minute, To: 30 * time.Minute,

@@ -22,7 +22,7 @@ func travel(t *Travels, o Origin, h History, outcome Outcome, now time.Duration)
 	return t.End(o, t.Start(o, now), Result{Outcome: outcome}, v, reach, now).History
 }
 
-func TestOnlyFirstMessagesOfInheritedPartitionAreCrashSuspects(t *testing.T) {
+func TestOnlyFirstMessagesAfterAFailoverAreSuspectedOfCrashes(t *testing.T) {
 	travels, offset := NewTravels(256), int64(0)
 	breaks := func(inherited bool, token int64, now time.Duration) bool {
 		offset++
@@ -40,7 +40,7 @@ func TestOnlyFirstMessagesOfInheritedPartitionAreCrashSuspects(t *testing.T) {
 
 // A forwarder of an earlier release does not report that its service is down, so partitions that come
 // from it are never marked as inherited.
-func TestMessageThatBreaksConnectionsUnderTwoClaimsIsSuspect(t *testing.T) {
+func TestMessageThatBreaksConnectionsUnderTwoClaimsIsACrashSuspect(t *testing.T) {
 	travels := NewTravels(2)
 	breaks := func(offset, token int64) bool {
 		return travel(travels, Origin{Offset: offset, Token: token}, History{}, Broken, 0).IsSuspect()
@@ -62,7 +62,7 @@ func TestCrashSuspicionEndsWhenServiceSurvivesTheMessage(t *testing.T) {
 	assert.False(t, travel(travels, o, h, Rejected, 0).IsSuspect())
 }
 
-func TestFailedMessageIsSuspectOnlyIfCrashFollowsSoon(t *testing.T) {
+func TestFailedMessageIsSuspectedOnlyIfTheServiceCrashesSoonAfter(t *testing.T) {
 	const second = time.Second
 	for _, c := range []struct {
 		outcome           Outcome
@@ -91,7 +91,7 @@ func TestCrashSuspectThatKeepsFailingWithoutCrashIsCleared(t *testing.T) {
 
 // A message is blamed for crashes only if the service has worked for others. If no other messages are
 // left, responses from before the first crash suffice, but only for one dead letter.
-func TestResponsesBeforeCrashesJustifyOnlyOneDeadLetter(t *testing.T) {
+func TestOnlyOneMessageIsBlamedForCrashesUntilServiceRespondsAgain(t *testing.T) {
 	c := New(defaults)
 	crashes := func() (deadLetter bool) {
 		h := History{journey: journey{travelled: true}}

@@ -68,21 +68,22 @@ SEQUENTIAL = /internal/(.*/)?(audit|budget|diagnose|extension|flow|history|keyqu
 # These tests mostly copy, compress, hash or retry, which takes up to thirty times as long with the race detector. So
 # they run without it, and .ci/nightly runs all but the first with it.
 BULK_TESTS = HandoverWithABusyKeyIsQuickAndKeepsStateExact ExactlyOnceAddsLittleCostUnderAQuota \
-	SizeAdviceFitsARecordThatTheBrokerDecompresses AnOversizedRecordBlocksOnlyItsKey BatchSizeAdaptsToMaxMessageBytes HostileRecords.* \
-	HostileBatches.* HostileValues.* RunKeepsNoBatches.* RunBoundsLarge.* SecurityOnTheEmbeddedBroker \
+	AdvisedSizeLimitSufficesIfTheBrokerDecompressesTheRecord AnOversizedRecordBlocksOnlyItsKey BatchSizeAdaptsToMaxMessageBytes \
+	HostileRecords.* HostileBatches.* HostileValues.* RunKeepsNoBatches.* RunBoundsLarge.* SecurityOnTheEmbeddedBroker \
 	BadMessagesStillBecomeDeadLettersWithMaxOutage OutageMakesNoDeadLetterAndEndsQuickly LinearizeChecksALongHistoryInPieces \
 	WhyReportsAnyPersistentProduceErrorAsOneProblem WhyReportsATopicThatRefusesEveryWriteAsOneProblem \
 	ATopicThatRefusesEveryWriteBlocksOnlyOneKey ASlowLeaderStillGetsFullProduceRequests \
 	TransactionTimeoutGrowsForAMessageWithLargeOutputs AMessageTooLargeForAnyTransactionBlocksOnlyItsKey \
 	OutputsOfABusyPartitionSurviveEachProduceFault HangingKeysDoNotDelayHealthyOnes RecommendedOptionsWaitOutAPartialOutage \
-	AReplayRunsWhilePostponedMessagesFillTheWorker InheritedRangesInDoubtStillEndAKeyOnItsNewestMessage \
+	AReplayRunsWhilePostponedMessagesFillTheWorkersMemory NewestMessageOfAKeyIsHandledLastIfFinishedRangesAreInDoubt \
 	RunDoesNotKeepTheBatchesOfFailedMessages RunBatchWarnsWhenALimitShrinksVeryLargeBatches ALaggingWorkerDownloadsItsBacklogOnce \
-	ADistantWorkerKeepsUpWithFranzGo RandomBacklogs GroupKeepsItsGuaranteesOverWeeksOfRestarts StartupSearchOfALongShard \
-	StartupIsSafeWhenRelyingOnAShardIndex WrongShardIndexIsExposedByKafkasOffsets CommandsReadLongHistoryOnceAndUseItsIndex \
-	AStartCatchesUpAfterALongSearch RandomStarts ABacklogDoesNotDelay.* AHangingBacklogDoesNot.* \
-	ATopicWithBlockedPartitionsIsStillFetched AnApplicationGetsABatchOfEveryPartitionIfTheyFit \
-	HealthySuggestsASufficientMaxBufferedBytes FetchedBatchesAreRarelyDiscardedOnceAllPartitionsStart \
-	FetchesGrowWhenTheyLimitThroughput ASaturatedLinkDoesNotMakePartitionsLookStuck ABacklogKeepsEveryLeaderBusy \
+	AWorkerKeepsUpWithFranzGoOverAHighLatencyNetwork RandomBacklogs GroupKeepsItsGuaranteesOverWeeksOfRestarts \
+	StartupSearchOfALongShardAvoidsRereadingRecords StartupIsSafeWhenRelyingOnAShardIndex \
+	WorkerDetectsAWrongShardIndexFromKafkasCommittedOffsets CommandsReadALongCoordinationHistoryOnceAndUseItsIndex \
+	StartupCatchesUpWithNewRecordsAfterSearchingALargeShard RandomStarts ABacklogDoesNotDelay.* AHangingBacklogDoesNot.* \
+	HealthyPartitionIsFetchedThoughTheRestOfItsTopicIsBlocked AllPartitionsAreDeliveredAtOnceIfABatchOfEachFitsInMemory \
+	HealthySuggestsASufficientMaxBufferedBytes RefetchesAreRareOnceEveryPartitionHasHadAHandlerCall \
+	FetchSizeGrowsWhenItLimitsThroughput ASaturatedLinkDoesNotMakePartitionsLookStuck ABacklogKeepsEveryLeaderBusy \
 	TransactionsKeepUpWithSlowAcknowledgements ASuddenBandwidthLimitOnlySlowsWritesDown CopyThroughputComparedWithFranzGo
 BULK = Test($(shell tr ' ' '|' <<<'$(BULK_TESTS)'))
 BULK_PACKAGES = $(sort $(addprefix ./,$(dir $(shell git grep --untracked -lwE '^func $(BULK)' -- '*_test.go'))))

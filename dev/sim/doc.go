@@ -41,7 +41,7 @@
 //     processes, clocks, the network and the coordination topic. It bounds recovery time and the number
 //     of moves. Half of the schedules are mutations of those that reached new coverage. It misses the
 //     schedules that it does not draw, and all I/O code.
-//   - FuzzApply and TestRandomLogsMatchTheModel compare the world state with a second implementation.
+//   - FuzzApply and TestWorldMatchesASimpleModelOnRandomRecords compare the world state with a second implementation.
 //     They miss time and member behaviour.
 //   - "make unusual" runs real workers against an embedded broker that returns seeded, unusual but
 //     legal responses. It misses the responses that it does not model.

@@ -108,7 +108,7 @@ var regressionSeeds = []struct {
 	{5006312, "a member decided a move before its own delayed heartbeat arrived and changed the assignment; the simulator assumed that the member knew of the change"},
 	{5008074, "two Releases arrived out of order, and the newer assignment sent the earlier one's partition to the member that had just received the other"},
 	{5507485, "two Releases were decided together, and after the first an equally good assignment replaced theirs; the simulator assumed that the second knew of the change"},
-	{21346689, "balancing by load assumed that a split set was all at the holder of its first partition; policy.TestScatteredSetsComeTogetherWithoutExtraMoves has that state"},
+	{21346689, "balancing by load assumed that a split set was all at the holder of its first partition; policy.TestSplitCoPartitionedSetsAreReunitedWithoutExtraMoves has that state"},
 	{60002885, "a partition was freed for a swap, and the move that this made room for was not counted as needed"},
 	{60005636, "heartbeats overtook the report of a replay ten times in a row, and the simulator did not wait for the next"},
 	{70001526, "a fast reclaim took part of a set from a running instance, and the simulator identified the former owner by comparing epochs of different partitions"},

@@ -160,7 +160,7 @@ func TestOnlyValidContentTypeAndTraceHeadersAreCopied(t *testing.T) {
 	assert.NotContains(t, headersOf(t, message(0, "value", "tracestate", "a=1"), "a/b"), "tracestate")
 }
 
-// The same records are also sent to the CloudEvents SDK, by TestForwardedRecordsSuitThePythonSDK in the
+// The same records are also sent to the CloudEvents SDK, by TestForwardedRecordsAreDecodedByThePythonCloudEventsSDK in the
 // directory examples.
 func TestArbitraryRecordsArriveIntact(t *testing.T) {
 	type request struct {

@@ -28,7 +28,8 @@ func (b *testEnv) meteredAdmin(bandwidth int64) (*marshal.Admin, *testenv.Link) 
 	return c.Admin(), link
 }
 
-// hideGroups appends an index which says that the test group's shard is empty.
+// hideGroups appends an index record, which lists the groups in a shard (partition) of the coordination
+// topic. This one claims that the test group's shard has no groups.
 func (b *testEnv) hideGroups() {
 	_, end, err := b.Offsets(marshal.MarshalTopic, lease.ShardOf(testGroup))
 	require.NoError(b.t, err)

@@ -74,7 +74,7 @@ func TestAdminHistoryListsOwnerChangesAndStateAtReturnsPastState(t *testing.T) {
 		first.Claim(adminKey)
 		first.Write(lease.Record{Kind: lease.KindLeave})
 		want := []string{"handover balance a>b", "eviction expired b>", "claim unowned >a", "release stall a>", "claim manual >a", "release left a>"}
-		for _, limit := range []int{6, 4} { // from the cached replay, then from a new one
+		for _, limit := range []int{6, 4} { // The first query uses the state that the Admin has cached. The second must read the history again.
 			more, err := admin.History(ctx, testGroup, marshal.HistoryQuery{From: h.Next, Limit: limit})
 			require.NoError(t, err)
 			assert.Equal(t, want[6-limit:], changeNames(more.Changes))
@@ -209,7 +209,7 @@ func TestAdminPauseDoesNotWaitForAnExpiredOwner(t *testing.T) {
 	})
 }
 
-func TestAdminCommandAsksForASnapshotIfNoneIsLeft(t *testing.T) {
+func TestAdminCommandAsksMembersForASnapshotIfTheHistoryIsTruncated(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
@@ -235,7 +235,7 @@ func TestAdminCommandFailsAtOnceWithoutPermission(t *testing.T) {
 	})
 }
 
-func TestAdminSeesThePartitionsOfADrainedWholeTopicOwner(t *testing.T) {
+func TestAdminStateShowsPartitionsOfAWholeTopicClaimAfterDrain(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 3)

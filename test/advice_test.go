@@ -82,7 +82,7 @@ func TestDialTimeoutNamesWhyTopicCreationFailed(t *testing.T) {
 		simulateSubtest(t, want, func(t *testing.T) {
 			b := newEnv(t)
 			target := testenv.RefusingAddr(t)
-			if want == createCommand { // a gateway closes the connection
+			if want == createCommand { // In this case, the connection is closed at each CreateTopics request, as a gateway might do.
 				target = b.Addrs()[0]
 				b.Faults().Add(testutil.Fault{Keys: []kmsg.Key{kmsg.CreateTopics}, Do: testutil.Cut})
 			}

@@ -20,8 +20,8 @@ import (
 
 var startRecords = flag.Int("start-records", 60_000, "the records in an old shard; a week of 10 busy workers has 6,000,000")
 
-// maxIndexedStartBytes is the most bytes that a starting worker may download from a shard that has an
-// index and little traffic.
+// maxIndexedStartBytes is the most bytes that a starting worker may download from a quiet shard
+// (partition) of the coordination topic, if an index record there says where each group's records are.
 const maxIndexedStartBytes = 3_000_000
 
 // oldShard is the test group's partition of the coordination topic. The group shares it with
@@ -42,7 +42,7 @@ func newOldShard(t *testing.T, options ...testutil.Option) *oldShard {
 	return s
 }
 
-// age lets three days pass, and returns the number of bytes that the neighbours wrote in that time.
+// age lets three days pass, and returns the number of bytes that other groups wrote to the shard in that time.
 func (s *oldShard) age() float64 {
 	before := s.ShardBytes(s.shard)
 	s.neighbours.Age(72*time.Hour, *startRecords)
@@ -105,7 +105,7 @@ func TestANewGroupReadsAnOldShardOnce(t *testing.T) {
 		link := s.slowLink()
 		c := s.connect(link, marshal.WithLogger(logger))
 		var joins sync.WaitGroup
-		for _, client := range []string{"a", "b"} { // One worker waits for the other's search.
+		for _, client := range []string{"a", "b"} { // Only one of the two workers searches the shard for the group's history. The other waits for the result.
 			joins.Go(func() {
 				_, err := c.NewMarshaler(client, testGroup)
 				assert.NoError(t, err)
@@ -172,12 +172,12 @@ func joinOnBusyShardReadsOnlyBackToItsSnapshot(t *testing.T) {
 	assert.Less(t, s.start(s.fastLink(), testGroup).bytes, 20e6)
 }
 
-func TestWorkerStartsInAnIndexedShardDownloadLittle(t *testing.T) {
+func TestStartupOnAnIndexedShardDownloadsLittle(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		s := newOldShard(t)
 		s.runAndPause()
 		s.age()
-		for range 3 { // Each restart of a neighbour extends the index.
+		for range 3 { // Each restart of another group's worker extends the shard's index of groups.
 			s.index()
 			s.neighbours.Age(11*time.Minute, 1000)
 		}

@@ -9,8 +9,9 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-// The audit that runs at the end of each test reports a foreign record unless the test expects one. It
-// also reports a test that expects foreign records and has none.
+// At the end of each test, an audit checks the coordination topic. It reports a foreign record (one
+// that no Marshal worker wrote) unless the test expects one. It also reports a test that expects
+// foreign records and has none.
 func TestAuditReportsForeignRecordsUnlessExpected(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")

@@ -275,7 +275,7 @@ func TestStrictOrderingResumesAfterRepeatedClaimLoss(t *testing.T) {
 		b.ProduceNumbered("t", 3, 0, rounds+2)
 		m := b.marshaler("a", marshal.WithLease(ttl, 0))
 		c := b.consumer(m, marshal.ConsumerOptions{StrictOrdering: true, CommitInterval: 10 * time.Millisecond}, "t")
-		q := b.marshaler("b", unhurried) // Member b evicts member a, and subscribes to another topic.
+		q := b.marshaler("b", unhurried) // Member b is here only to evict member a. It subscribes to another topic, so it takes none of these partitions.
 		b.consumer(q, marshal.ConsumerOptions{}, "u")
 		ctx := within(t, 4*patience)
 		take := func() map[int32]*marshal.Message { // returns one message from each partition

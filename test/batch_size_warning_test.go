@@ -65,7 +65,7 @@ func (s batchBacklog) consume(b *testEnv, total int) (sizes []int, warnings []st
 	return sizes, slices.DeleteFunc(seen.Lines(), func(line string) bool { return !strings.Contains(line, "BatchOptions.Size") })
 }
 
-func TestRunBatchWarnsOnceOfTheLimitThatShrinksBatches(t *testing.T) {
+func TestRunBatchWarnsOnceWhenALimitKeepsBatchesSmall(t *testing.T) {
 	large := marshal.BatchOptions{Size: 1000, Wait: 5 * time.Second}
 	for _, c := range []struct {
 		name, advice string

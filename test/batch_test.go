@@ -107,7 +107,7 @@ func TestRunBatchHandoversRepeatNothingAndDoNotWait(t *testing.T) {
 		loaded bool // messages keep arriving during a handover
 	}{
 		"under load": {wait: 10 * time.Second, moves: int(rounds.Count(10, 3)), loaded: true},
-		// Nothing fills the waiting batch, so a handover that waited for it would never end.
+		// The partial batch never fills up, so a handover that waited for a full batch would never end.
 		"with a partial batch": {wait: time.Hour, moves: 2},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
@@ -200,7 +200,7 @@ func TestRunBatchDeadLettersOnlyTheBadRowAndReplaysIt(t *testing.T) {
 	}
 }
 
-func TestRunBatchCombinesSlowTrafficOfManyPartitionsIntoOneBatchPerWait(t *testing.T) {
+func TestRunBatchMakesOneBatchPerWaitPeriodUnderLightTraffic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const partitions, n, wait = 12, 600, time.Second
 		b := newEnvWith(t, testutil.WithTopic("t", partitions))

@@ -126,7 +126,7 @@ func TestUnreadLastMessageInChannelIsReportedAsStall(t *testing.T) {
 		for _, m := range receive(t, c.ConsumeChannel(), 0, 10) {
 			require.NoError(t, m.Commit())
 		}
-		eventually(t, "Healthy to report the stall", func() bool { // a slow commit above is a stall too
+		eventually(t, "Healthy to report the stall", func() bool { // This also checks the error's text, because a slow commit above would cause ErrStalled too.
 			err := c.Healthy()
 			return errors.Is(err, marshal.ErrStalled) && strings.Contains(err.Error(), "the application is not reading")
 		})

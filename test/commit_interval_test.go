@@ -121,7 +121,7 @@ func TestHeartbeatsCarryOffsetsDuringALongCommitInterval(t *testing.T) {
 	})
 }
 
-func TestALongCommitIntervalDelaysNoExplicitWrite(t *testing.T) {
+func TestALongCommitIntervalDoesNotDelayFlushSeekCloseOrHandover(t *testing.T) {
 	for name, write := range map[string]func(context.Context, pacedWorker, *marshal.Message) error{
 		"Flush":          func(ctx context.Context, w pacedWorker, _ *marshal.Message) error { return w.c.Flush(ctx) },
 		"CommitMessages": func(ctx context.Context, w pacedWorker, m *marshal.Message) error { return w.c.CommitMessages(ctx, m) },

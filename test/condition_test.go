@@ -56,7 +56,8 @@ func TestLateObserverSeesThePartitionConditionsOfAChannelConsumer(t *testing.T) 
 		awaitCondition(t, m.State, 3, marshal.ConditionPaused)
 		assert.Contains(t, m.State().String(), "stalled at offset 1 since ")
 
-		// The observer can only start from a snapshot that is newer than the report.
+		// Delete the history and request a snapshot, so that the observer can learn of the stall only
+		// from that snapshot.
 		b.expireHistory(m)
 		b.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: 1, WantsBase: true}}))
 		observer := b.observer()
@@ -68,7 +69,7 @@ func TestLateObserverSeesThePartitionConditionsOfAChannelConsumer(t *testing.T) 
 	})
 }
 
-func TestStateShowsConditionUnreadUntilTheApplicationReads(t *testing.T) {
+func TestStateMarksAPartitionAsUnreadUntilTheApplicationReads(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 10)

@@ -214,7 +214,7 @@ func TestJoinSucceedsIfTheLastOffsetsOfTheShardHoldNoGroupRecords(t *testing.T) 
 			})
 		},
 	} {
-		for _, alone := range []bool{false, true} { // If alone is set, no live member writes a record after the offsets that hold no group records.
+		for _, alone := range []bool{false, true} { // If alone is true, the joining member is the only live one, so no other member appends a record to the shard.
 			if alone && name == "a truncated start" {
 				continue // This case waits for the longest lease; see TestJoinAfterRetentionWithoutMembersStartsAtKafkaOffsets.
 			}

@@ -417,7 +417,8 @@ func TestARefusedJoinIsReportedAndMakesTheMemberUnhealthy(t *testing.T) {
 		m := b.marshaler("a", longLease)
 		heard := listen(t, m)
 		synctest.Wait() // waits until the first heartbeat is written, which could otherwise use up the refusals
-		// After a batch is refused, its first record is sent alone, so two refusals reach the Join.
+		// The broker must refuse two writes: the batch that holds the Join record, and then the retry,
+		// which sends that record alone.
 		b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: marshal.MarshalTopic, Err: kerr.MessageTooLarge, Count: 2})
 		b.consumer(m, marshal.ConsumerOptions{}, "t")
 		heard.waitText(t, marshal.Trouble, "raise max.message.bytes")
@@ -435,7 +436,8 @@ func TestAWorkerWhoseRecordsAreAllRefusedWritesSlowlyAndRecovers(t *testing.T) {
 		b.consumer(m, marshal.ConsumerOptions{}, "t")
 		require.Eventually(t, func() bool { return claimCount(m) > 0 }, time.Minute, 10*time.Millisecond)
 
-		// The limited count ends a retry loop that never pauses, in which the fake clock would never advance.
+		// Count limits the refusals. Otherwise a bug that retries without a pause would stop the fake
+		// clock and hang the test.
 		refusals := b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: marshal.MarshalTopic, Err: kerr.MessageTooLarge, Count: 1000})
 		require.Eventually(t, func() bool { return m.Healthy() != nil }, time.Minute, 10*time.Millisecond)
 		assert.Less(t, refusals.Hits(), 3*int(ttl/interval), "expected two writes in each interval, and a few extra heartbeats")

@@ -26,7 +26,8 @@ func newCoPartitionEnv(t *testing.T, partitions int32) *testEnv {
 	return newEnvWith(t, testutil.WithTopic("left", partitions), testutil.WithTopic("right", partitions))
 }
 
-// awaitSets waits until the members agree that they share all partitions evenly, in whole sets.
+// awaitSets waits until the members agree on an even assignment in which each co-partitioned set (the
+// partitions with the same number) has one owner.
 func awaitSets(t *testing.T, sets, partitions int, members ...*marshal.Marshaler) {
 	t.Helper()
 	eventually(t, "an even assignment of whole sets", func() bool {
@@ -120,7 +121,7 @@ func TestCoPartitionKeepsSetsTogetherThroughJoinsExitsKillsAndSeeks(t *testing.T
 	})
 }
 
-func TestCoPartitionDrainsASetOfWhichOnePartitionIsPaused(t *testing.T) {
+func TestAdminDrainMovesACoPartitionedSetWithAPausedPartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithTopic("t", 3), testutil.WithTopic("u", 3))
 		first, second, operator, o := b.marshaler("a", noEviction), b.marshaler("b", noEviction), b.onCall(), coPartition

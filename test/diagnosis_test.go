@@ -94,7 +94,7 @@ func TestDiagnosisDoesNotAdviseMoreWorkersIfTheyCannotReduceTheBacklog(t *testin
 	}
 }
 
-func TestDiagnosisRatesUncommittedMessagesOfABufferingSinkAsInfo(t *testing.T) {
+func TestDiagnosisRatesMessagesHeldUncommittedByTheApplicationAsInfo(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 5)

@@ -348,7 +348,7 @@ func TestUpgradeNeededEventEndsAllClaims(t *testing.T) {
 	})
 }
 
-func TestEachProcessWithThisClientIDIsReported(t *testing.T) {
+func TestClientIDInUseEventIsSentForEachProcessWithTheSameID(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		heard := listen(t, b.marshaler("a", longLease))

@@ -19,8 +19,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// onceScripts holds a script for each rule of exactly-once output. A script produces the wanted outputs
-// only if its rule holds, as TestBrokenRules shows.
+// onceScripts holds a test scenario for each safety rule of exactly-once output. A scenario produces
+// the wanted outputs only if its rule is enforced. TestBrokenRules shows that by turning each rule off.
 var onceScripts = map[rule.Rule]struct {
 	run  func(*testing.T, *testEnv)
 	want []int64

@@ -85,8 +85,8 @@ func (b *testEnv) committedOutputs() (offsets []int64) {
 	return offsets
 }
 
-// awaitCheckpoint waits until the checkpoint of t/0 reaches exactly to end, and the worker has the
-// response to its EndTxn. A fault that is added afterwards cannot hit that response.
+// awaitCheckpoint waits until transactions have committed t/0 exactly up to offset end, and the worker
+// has received the last EndTxn response. A fault that is added afterwards cannot affect that response.
 func (b *testEnv) awaitCheckpoint(end int64) {
 	b.t.Helper()
 	eventually(b.t, fmt.Sprint("a checkpoint up to ", end), func() bool {
@@ -339,7 +339,7 @@ func TestExactlyOnceNamesARefusedOutputAndSkipFreesItsKey(t *testing.T) {
 	})
 }
 
-func TestExactlyOnceBlocksASkippedMessagesKeyUntilItsTransactionEnds(t *testing.T) {
+func TestExactlyOnceSkipKeepsTheKeyBlockedUntilTheTransactionEnds(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := onceEnv(t)
 		w, admin := b.runWorker("a", once, marshal.RunOptions{}, emitOffset), b.admin()

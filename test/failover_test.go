@@ -250,7 +250,7 @@ func TestCallsThatWaitDuringAFailoverChangeNothingOnTheMirror(t *testing.T) {
 		require.NoError(t, claim.Progress(t.Context(), 510))
 		f.WaitCommitted("t", 0, 510)
 		f.Faults().Add(testutil.Fault{Client: "follower", Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Cut})
-		require.NoError(t, claim.Release(t.Context(), 520)) // the claim's final offset stays queued
+		require.NoError(t, claim.Release(t.Context(), 520)) // The commit of offset 520 to Kafka fails, so it is still waiting for a retry at the failover.
 
 		f.Faults().Add(testutil.Fault{Client: "follower", Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Cut})
 		errs := make(chan error, 3)
@@ -273,7 +273,8 @@ func TestCallsThatWaitDuringAFailoverChangeNothingOnTheMirror(t *testing.T) {
 	})
 }
 
-// A call that is not bound to a cluster would fail after a failover; see internal/kafka/stay.go.
+// Each API call must bind its context to the current cluster. One that forgets to would fail after a
+// failover; see internal/kafka/stay.go.
 func TestEveryCallWorksAfterAFailover(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f, ctx := newFailover(t), within(t, time.Minute)

@@ -106,7 +106,7 @@ func TestLateRecordsOfAFormerOwnerChangeNothing(t *testing.T) {
 			require.Equal(t, marshal.KeyState{Topic: "t", Instance: l.b.ID.String(), Client: "b", Epoch: l.epochB, Token: key.Token, Next: 250}, key)
 			for name, write := range records {
 				if l.a.TTL == lease.MaxTTL && strings.HasSuffix(name, "the new owner's epoch") {
-					continue // From a live member, the audit (`marshal verify`) would report this record.
+					continue // The audit (`marshal verify`) would report this record as a violation if a live member wrote it.
 				}
 				write(l)
 				_, end, err := b.Offsets(marshal.MarshalTopic, lease.ShardOf(testGroup))

@@ -41,7 +41,7 @@ func TestRunKeepsKeyOrderWithFinishedRangesAfterLeaderChange(t *testing.T) {
 		a.awaitHandled(2)
 		a.stop()
 
-		b.produceKeys(0, "before the election") // fetched only after the ranges have been applied
+		b.produceKeys(0, "before the election") // The next owner fetches this message only after it has applied the finished ranges.
 		var fetchedTo atomic.Int64
 		b.OnFetch("t", 0, func(p *kmsg.FetchResponseTopicPartition) { fetchedTo.Store(p.HighWatermark) })
 		busy := make(chan struct{})
@@ -118,7 +118,7 @@ func TestDroppedFinishedRangesDoNotReturnAfterACrash(t *testing.T) {
 	}
 }
 
-func TestRedeliveryWaitsUntilTheDropOfFinishedRangesIsRecorded(t *testing.T) {
+func TestRedeliveryWaitsUntilDiscardingFinishedRangesIsDurable(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		a := newRangesOwner(t, withRanges(false))
 		a.m.Terminate()

@@ -79,8 +79,8 @@ func (b *testEnv) nextOwner(client string, whole bool) *marshal.Consumer {
 	return b.consumer(b.marshaler(client), o, "t")
 }
 
-// heartbeatsWithRanges counts the heartbeats with finished ranges that follow the last announcement of
-// a snapshot in the coordination topic.
+// heartbeatsWithRanges counts the heartbeats that carry finished ranges. It counts only those written
+// since a member last announced a snapshot of the world state.
 func (b *testEnv) heartbeatsWithRanges() (n int) {
 	for _, value := range b.Records() {
 		if h := testenv.Decode(value).Heartbeat; h.Announces {
@@ -195,7 +195,7 @@ func TestFinishedRangesThatMayBeStaleAreDropped(t *testing.T) {
 	}
 }
 
-func TestFinishedRangesAreKeptBelowATruncation(t *testing.T) {
+func TestFinishedRangesBelowTheTruncationPointAreKept(t *testing.T) {
 	testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
 		a := newRangesOwner(t, withRanges(whole))
 		a.m.Terminate()
@@ -233,7 +233,7 @@ func TestFinishedRangesAreRecordedWhileTheOffsetIsStuck(t *testing.T) {
 	})
 }
 
-func TestSeekDropsOnlyItsOwnPartitionsFinishedRanges(t *testing.T) {
+func TestSeekDropsTheFinishedRangesOfOnlyOnePartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for sought, want := range [][]int64{upTo(10), {0, 6}} {
 			b := newEnvWith(t, testutil.WithTopic("t", 2))

@@ -38,8 +38,8 @@ func TestLateRecordsOfMembersAreNotForeign(t *testing.T) {
 		require.True(t, c.Terminate(false))
 		parked.Terminate()
 		of = append(of, b.Records()...)
-		b.AppendRecords(of...) // duplicates all records of ended, parked and live members
-		b.AppendRecords(nil)   // adds one foreign record
+		b.AppendRecords(of...) // Duplicate every record so far. Their authors have left, are waiting for a restart, or are still running.
+		b.AppendRecords(nil)   // Add one foreign record, which no member could have written.
 		b.ExpectForeign("the last one is foreign")
 		eventually(t, "the foreign record to be counted", func() bool { return m.State().Foreign > 0 })
 		assert.EqualValues(t, 1, m.State().Foreign)
@@ -250,7 +250,7 @@ func TestHostileRecordsLeaveNoMemoryBehind(t *testing.T) {
 			records = append(records,
 				record(3, place(7, nil, bytes.Repeat(topic, size/len(topic)))),                                    // Interests of a Join
 				record(4, place(1, small, slices.Concat(small, numbers(3), numbers(4), numbers(5)))),              // topics of a Heartbeat
-				record(6, place(1, small, slices.Concat(small, numbers(5), numbers(6)))),                          // keys of a Release
+				record(6, place(1, small, slices.Concat(small, numbers(5), numbers(6)))),                          // partitions of a Release
 				record(5, bytes.Repeat(topic, size/len(topic))), record(8, bytes.Repeat([]byte{0x0a, 0}, size/2))) // Claim, Evict
 		}
 		x.writeCompressed(testGroup, records[:5]...)

@@ -136,7 +136,7 @@ func TestGroupPauseSurvivesHandoverCrashAndRestartOnATruncatedTopic(t *testing.T
 		heal()
 		first.Terminate()
 
-		// Retention removes the command and every snapshot, so the running member must write another.
+		// Retention removes the pause command and every snapshot, so the running member must write a new snapshot.
 		shard := lease.ShardOf(testGroup)
 		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, shard, second.State().Offset))
 		admin := b.readOnlyCluster().Admin()
@@ -186,7 +186,7 @@ func TestGroupPauseWithdrawsTheBufferedMessageAndSuspendsStallTimeout(t *testing
 	})
 }
 
-func TestGroupPauseHoldsQueuedAndRetriedTasks(t *testing.T) {
+func TestGroupPauseHoldsBackQueuedMessagesAndRetries(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, "a", "b", "a")
 		w := b.runWorker("a", marshal.ConsumerOptions{}, marshal.RunOptions{}, nil)
@@ -201,7 +201,8 @@ func TestGroupPauseHoldsQueuedAndRetriedTasks(t *testing.T) {
 	})
 }
 
-func TestManualClaimObeysPauseAndSkipAndStaysOnDrain(t *testing.T) {
+// The test also checks that Admin.Drain does not move a manually claimed partition.
+func TestManualClaimObeysAdminPauseAndSkip(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, "a", "b")
 		claim, err := b.marshaler("a").Claim(within(t, patience), "t", 0)
@@ -262,7 +263,7 @@ func TestAdminDrainMovesAllPartitionsAndSurvivesARestart(t *testing.T) {
 	})
 }
 
-func TestPausedPartitionIsNeverHandedToAnOldMember(t *testing.T) {
+func TestPausedPartitionIsNeverHandedToAMemberOfAnOlderVersion(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		a := b.member("a", testGroup, "t")
@@ -364,7 +365,7 @@ func TestJoiningMemberFindsAGroupPauseAmongOtherGroupsRecords(t *testing.T) {
 			b := newEnv(t, "t")
 			require.NoError(t, b.CreateTopic(marshal.MarshalTopic, lease.Shards, nil))
 			old := b.NewFakeMember(1)
-			old.Skew = -time.Hour // dates the records before the first time range that a joining member searches
+			old.Skew = -time.Hour // Backdate the records, so that a joining member does not find them in the recent history, where it looks first.
 			old.Join("old")
 			pause := extension.Control{Kind: extension.Pause, Key: lease.Key{Topic: "t", Partition: lease.WholeTopic}}
 			old.Write(lease.Record{Kind: lease.KindDirective, Directive: pause.Directive()})

@@ -58,8 +58,8 @@ func (c *clocks) read() {
 	c.real, c.fake = append(c.real, testutil.Now()), append(c.fake, time.Now())
 }
 
-// before returns the real time of the last reading at which the fake clock was earlier than t. If there
-// is none, it returns that of the first reading.
+// before converts the fake time t to a real time. Of the recorded pairs of clock readings, it uses the
+// last whose fake time is earlier than t, or the first pair if there is none.
 func (c *clocks) before(t time.Time) int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -94,7 +94,7 @@ func (r *checkedRun) watch(process string, c *marshal.Consumer, pace time.Durati
 				held[place] = e.Token
 				log.Held(r.clocks.before(e.Time), e.Topic, e.Partition, e.Token)
 			case marshal.ClaimReleased, marshal.ClaimLost:
-				if held[place] == e.Token { // Otherwise the claim began before this loop did.
+				if held[place] == e.Token { // A different token means that the claim began before this loop did, so its start was not recorded.
 					log.Over(r.clocks.before(e.Time), e.Topic, e.Partition, e.Token)
 				}
 			}

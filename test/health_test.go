@@ -124,7 +124,7 @@ func TestRestartAfterTwoDeadInstancesLogsWhatItWaitsFor(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		require.NoError(t, b.CreateTopic(marshal.MarshalTopic, lease.Shards, nil))
-		for id := range byte(2) { // No member is there to evict them before the next instance joins.
+		for id := range byte(2) { // Two instances join and go silent. No running member exists to evict them.
 			run := b.NewFakeMember(id + 1)
 			run.TTL = 4 * time.Second
 			run.Join("p", lease.Interest{Topics: []lease.TopicInterest{{Topic: "t", Partitions: 4}}})

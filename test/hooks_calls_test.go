@@ -73,7 +73,7 @@ func joinCluster(t *testing.T, cluster *marshal.KafkaCluster, client string) *ma
 	return m
 }
 
-func TestHookCallsThatWouldWaitForTheHookDoNotDeadlock(t *testing.T) {
+func TestSeekFetchAndReleaseFromInsideAHookDoNotDeadlock(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, "a", "b")
 		script, o := scriptHooks(t, endlessDrain)
@@ -101,7 +101,7 @@ func TestHookCallsThatWouldWaitForTheHookDoNotDeadlock(t *testing.T) {
 	})
 }
 
-func TestHooksDoNotOverlapThoseOfATerminatedMarshaler(t *testing.T) {
+func TestOnAssignedWaitsForOnRevokedOfATerminatedMarshaler(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t)
 		script, o := scriptHooks(t, marshal.ConsumerOptions{})

@@ -250,7 +250,7 @@ func TestOnLostRunsWhenAClaimEndsWithoutADrain(t *testing.T) {
 			require.NoError(t, c.Seek(within(t, patience), "t", 0, 0))
 		},
 		"re-creation": func(t *testing.T, b *testEnv, c *marshal.Consumer) {
-			defer b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze}).Remove() // Otherwise the member could see the deletion, and drain.
+			defer b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze}).Remove() // Freeze the member meanwhile, or it could see the topic's deletion and drain the partition.
 			require.NoError(t, b.RecreateTopic("t", 1, nil))
 		},
 		"eviction": func(t *testing.T, b *testEnv, _ *marshal.Consumer) {

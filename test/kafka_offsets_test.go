@@ -187,7 +187,7 @@ func TestOffsetFetchThatOmitsAPartitionDoesNotMeanNoOffset(t *testing.T) {
 				},
 			}
 			var step atomic.Int64
-			var last atomic.Bool // The last response repeats until this is set.
+			var last atomic.Bool // The broker repeats the last faulty response until this flag is set.
 			b.Kfake().ControlKey(int16(kmsg.OffsetFetch), func(req kmsg.Request) (kmsg.Response, error, bool) {
 				b.Kfake().KeepControl()
 				n := int(step.Add(1)) - 1

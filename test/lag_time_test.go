@@ -88,7 +88,7 @@ func TestLagTimeStillGrowsWithoutAUsableMessageTimestamp(t *testing.T) {
 	})
 }
 
-func TestAdminLagTimeComesFromTheMessagesTimestamp(t *testing.T) {
+func TestAdminLagTimeComesFromTheMessageTimestamp(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		admin, old := b.admin(), time.Now().Add(-time.Hour)

@@ -19,8 +19,8 @@ import (
 // not check that epoch in a fetch, so these tests simulate the check. The integration tests use a real
 // broker.
 
-// earlierMember has the options of a consumer that stops before lostFrom is called. Its MaxWait is
-// below any that the library chooses.
+// earlierMember holds the options for a consumer that stops before lostFrom simulates a truncation. Its
+// MaxWait is below any that the library chooses, so that lostFrom can recognize and ignore its fetches.
 var earlierMember = marshal.ConsumerOptions{MaxWait: 3 * time.Millisecond}
 
 // lostFrom simulates a truncation of t/0 at offset end. If the next fetch is beyond end and names a
@@ -95,7 +95,7 @@ func TestLeaderEpochIsSentOnlyWithItsCommittedOffset(t *testing.T) {
 		own := []kafka.Committed{{Topic: "t"}}
 		require.NoError(t, b.Client().FetchOffsets(ctx, testGroup, own))
 		assert.EqualValues(t, 1, own[0].Reached, "leader epoch 0")
-		own[0].Offset = 8 // as after a crash, where the coordination topic is ahead of Kafka
+		own[0].Offset = 8 // Lower Kafka's offset, as after a crash that leaves it behind the offset in the coordination topic.
 		require.NoError(t, b.Client().CommitOffsets(ctx, testGroup, own))
 		require.NoError(t, own[0].Err)
 		named := b.lostFrom(7)

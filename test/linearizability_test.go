@@ -15,9 +15,10 @@ import (
 )
 
 // This test turns off the lease's safety margin in the production code. An owner that is cut off then
-// keeps delivering after the others consider its lease expired. The porcupine checker must find that,
-// and must find nothing while no rule is broken. The other delivery rules that can be turned off affect
-// only package member, because the runtime has a check of its own.
+// keeps delivering after the others consider its lease expired. The linearizability checker (porcupine)
+// must find that, and must find nothing while no safety rule is turned off. Turning off the other
+// delivery rules would show nothing here: that affects only package member, and the code that delivers
+// messages has a check of its own.
 //
 //	go test -tags marshalbreak -run TestABrokenMarginIsNotLinearizable ./test
 func TestABrokenMarginIsNotLinearizable(t *testing.T) {

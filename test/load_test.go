@@ -66,7 +66,7 @@ func busiest(m *marshal.Marshaler, loads []float64) (highest float64) {
 func TestBalanceByLoadReachesTheOptimumWithTheDefaultLease(t *testing.T) {
 	for _, order := range []string{"in order", "shuffled"} {
 		simulateSubtest(t, order, func(t *testing.T) {
-			const hottest = 200 // more than a worker's fair share of the load, so also the lowest possible peak
+			const hottest = 200 // The busiest partition's message rate. It exceeds a worker's fair share, so the busiest worker can have no less.
 			rates := make([]float64, 24)
 			for p := range rates {
 				rates[p] = hottest / float64(p+1)

@@ -13,7 +13,8 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-func TestBalanceByLoadReportsWhyASlowWorkerOwnsNothingAndRetriesIt(t *testing.T) {
+// The test also checks that the slow worker is later given another try.
+func TestBalanceByLoadReportsWhyASlowWorkerOwnsNothing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := loadEnv(t, []float64{100, 100, 100, 100})
 		run := marshal.RunOptions{Concurrency: 100, Order: marshal.OrderNone}

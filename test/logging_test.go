@@ -200,7 +200,7 @@ func TestCommitFailsBetweenDrainTimeoutAndRelease(t *testing.T) {
 	})
 }
 
-func TestDialDoesNotGrowAnotherApplicationsTopic(t *testing.T) {
+func TestDialAddsNoPartitionsToTheTopicOfAnotherApplication(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "orders")
 		old := testutil.Text("an order")

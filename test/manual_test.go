@@ -81,7 +81,7 @@ func TestManualClaimReportsItsStartOffsetImmediately(t *testing.T) {
 			claim, err := m.Claim(within(t, 100*time.Millisecond), "t", 0)
 			require.NoError(t, err)
 			require.Error(t, claim.Progress(within(t, 100*time.Millisecond), 90))
-			reports(c.start) // a crash would lose the unconfirmed offset 90
+			reports(c.start) // The start offset must still be reported, because offset 90 is not durable yet.
 
 			outage.Remove()
 			require.NoError(t, m.Heartbeat("t", 0, 90))
@@ -308,7 +308,7 @@ func TestCommitOffsetsChangesOnlyKafkasOffset(t *testing.T) {
 		c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}, "t")
 		k := collect(t, c)
 		eventually(t, "all messages to be committed", func() bool { return k.count() == 40 && b.CommittedSum("t", 4) == 40 })
-		for range 3 { // a new owner repeats its first commit twice
+		for range 3 { // A new owner sends its first commit to Kafka three times. Use up those repeats now.
 			require.NoError(t, c.Flush(within(t, patience)))
 		}
 		commits := b.WatchCommits("t")

@@ -39,7 +39,8 @@ func TestGroupWideOutageEvictsNoMember(t *testing.T) {
 			r.produce("t", 4, 100)
 			r.read()
 			before := m1.State().Keys
-			// Writes fail first, because a member rejoins if it cannot read an acknowledged record for three leases.
+			// Fail writes before reads. Otherwise a member might be unable to read back a record that
+			// the broker acknowledged, and after three leases of that it would rejoin the group.
 			writes := r.Faults().Add(testutil.Fault{Client: "*", Keys: testutil.Writes, Do: testutil.Cut})
 			eventually(t, "both have read all records", func() bool {
 				_, next, err := r.Offsets(marshal.MarshalTopic, lease.ShardOf(testGroup))

@@ -118,7 +118,7 @@ func TestPoisonMessageHangsTwoWorkersAtMost(t *testing.T) {
 }
 
 // The workers keep polling, so only the partition with the uncommitted message moves.
-func TestPoisonMessageAtALaterOffsetMovesAgain(t *testing.T) {
+func TestEachNewPoisonMessageMovesThePartitionAgain(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))

@@ -148,7 +148,7 @@ func TestPartitionsReturnsInTimeWhileNoBrokerResponds(t *testing.T) {
 		assert.Zero(t, <-done)
 		assert.Less(t, time.Since(began), callLimit+patience)
 		began = time.Now()
-		_ = m.Close(within(t, 100*time.Millisecond)) // fails, unless the member is between two instances and has nothing to leave
+		_ = m.Close(within(t, 100*time.Millisecond)) // Close fails, unless the member is about to rejoin the group and so has no membership to end.
 		assert.Less(t, time.Since(began), patience)
 	})
 }

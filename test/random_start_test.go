@@ -123,7 +123,7 @@ func (s *oldShard) electEvery(interval time.Duration) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var electing sync.WaitGroup
 	electing.Go(func() {
-		const first = 333 * time.Millisecond // the neighbours write at whole seconds, and do not retry
+		const first = 333 * time.Millisecond // Avoid whole seconds, when the other groups write: their writes are not retried after an election.
 		for clock.Sleep(ctx, first); ctx.Err() == nil; clock.Sleep(ctx, interval) {
 			assert.NoError(s.t, s.Kfake().MoveTopicPartition(testenv.Topic, s.shard, 1-s.Kfake().LeaderFor(testenv.Topic, s.shard)))
 		}

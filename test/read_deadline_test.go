@@ -92,7 +92,7 @@ func TestReadMessageLosesNothingAtAShutdown(t *testing.T) {
 	}
 }
 
-func TestReadMessageOutlastsItsDeadlineByASecondInAnOutage(t *testing.T) {
+func TestReadMessageReturnsOneSecondAfterItsDeadlineInAnOutage(t *testing.T) {
 	const deadline = 100 * time.Millisecond
 	for name, terminateAfter := range map[string]time.Duration{
 		"running":                       0,
@@ -123,7 +123,7 @@ func TestReadMessageOutlastsItsDeadlineByASecondInAnOutage(t *testing.T) {
 	}
 }
 
-func TestReadMessageTakesNothingIfItsContextHasEnded(t *testing.T) {
+func TestReadMessageConsumesNoMessageIfTheContextHasEnded(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)

@@ -26,7 +26,7 @@ func TestAnyPositiveMaxBytesMakesProgress(t *testing.T) {
 	})
 }
 
-func TestNewReaderContextLimitsOnlyConnecting(t *testing.T) {
+func TestNewReaderContextUsesTheContextOnlyWhileConnecting(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newReaderEnv(t, 3)
 		config, log := marshal.ReaderConfig{Brokers: b.Addrs(), Topic: "t"}, marshal.WithLogger(testutil.Logger(t))

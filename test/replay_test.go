@@ -151,7 +151,7 @@ func TestShardReplayFailsWhileTheGroupsHistoryIsUnavailable(t *testing.T) {
 	})
 }
 
-func TestDialRejectsADataTopicAsCoordinationTopicDespiteAnEmptyFetch(t *testing.T) {
+func TestDialRejectsADataTopicForCoordinationEvenIfAFetchIsEmpty(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithTopic("orders", 1))
 		_, err := b.Produce("orders", 0, testutil.Message{Value: []byte("order"), Time: time.Now().Add(-2 * time.Hour)})
@@ -206,7 +206,7 @@ func TestJoinOnATruncatedShardLogsWhyItWaits(t *testing.T) {
 	})
 }
 
-func TestJoinOnALongIdleTruncatedShardStartsANewGroupWithoutWaiting(t *testing.T) {
+func TestJoinDoesNotWaitIfATruncatedShardHasLongBeenIdle(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic(marshal.MarshalTopic, lease.Shards, map[string]string{"message.timestamp.type": "LogAppendTime"}))
@@ -337,7 +337,8 @@ func TestShardKeepsItsHistoryWhenTopicIDsAppear(t *testing.T) {
 	})
 }
 
-func TestShardReplaySharesItsConnectionAndFetchesOnce(t *testing.T) {
+// The test also checks that replaying the coordination topic opens no extra connection.
+func TestShardReplayFetchesTheHistoryOnlyOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWithOwner(t)
 		var replays atomic.Int32

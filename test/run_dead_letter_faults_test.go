@@ -127,7 +127,7 @@ func TestAMisspelledDeadLetterTopicIsReportedUnderExactlyOnce(t *testing.T) {
 	})
 }
 
-func TestDeadLetterCopiedBackHasNoDuplicateHeaders(t *testing.T) {
+func TestMessageThatIsDeadLetteredAgainHasNoDuplicateHeaders(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, "k")
 		require.NoError(t, b.CreateTopic("dead", 1, nil))

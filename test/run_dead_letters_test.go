@@ -138,7 +138,7 @@ func TestRunRetriesTheDeadLetterCallback(t *testing.T) {
 	})
 }
 
-func TestRunBlocksADeadLetterWithoutADestination(t *testing.T) {
+func TestRunBlocksTheKeyIfADeadLetterHasNoDestination(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		w := runEnv(t, "a", "a", "b").runWorker("a", quickCommits, marshal.RunOptions{}, failFirst(marshal.Permanent(errDeclined)))
 		assert.ErrorIs(t, w.awaitProblem("neither DeadLetterTopic nor OnDeadLetter"), errDeclined)

@@ -117,7 +117,7 @@ func TestRunKeepsNoBatchesForErrorsThatQuoteTheirMessage(t *testing.T) {
 	})
 }
 
-func TestRunBoundsLargeFailingMessagesMemoryUseOnManyPartitions(t *testing.T) {
+func TestRunBoundsLargeFailingMessagesInMemoryAcrossManyPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const partitions, size = 150, 256 << 10
 		b := newEnvWith(t, testutil.WithTopic("t", partitions))

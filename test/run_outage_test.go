@@ -45,7 +45,7 @@ func TestRunDeadLettersOnlyTheBadMessageAfterAnOutageAndAHandover(t *testing.T) 
 
 		up.Store(true)
 		eventually(t, "the bad messages", func() bool {
-			for p := range int32(partitions) { // traffic proves that the handler works
+			for p := range int32(partitions) { // Run needs some messages to succeed before it concludes that the outage is over.
 				b.produceKeys(p, "good")
 			}
 			return first.Stats().DeadLettered+second.Stats().DeadLettered >= partitions

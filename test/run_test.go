@@ -238,7 +238,7 @@ func TestRunIsolatesSlowKeysAmongQuickHandlers(t *testing.T) {
 	})
 }
 
-func TestRunStartsNoMoreHandlersAfterPauseOrCancelEvenIfTheyAreFast(t *testing.T) {
+func TestRunStopsCallingEvenAFastHandlerAfterPauseOrCancel(t *testing.T) {
 	const last = 20_001
 	for name, stop := range map[string]func(*runWorker){
 		"pause":  func(w *runWorker) { w.Pause("t") },
@@ -409,7 +409,7 @@ func TestRunBlocksAKeyAfterASeekUntilItsOldHandlerReturns(t *testing.T) {
 	})
 }
 
-func TestRunIgnoresCommitAndChangesByTheHandler(t *testing.T) {
+func TestRunIgnoresAHandlerThatCommitsOrModifiesItsMessage(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		w := runEnv(t, "a", "a").runWorker("a", quickCommits, marshal.RunOptions{}, nil)
 		call := w.expect(0)[0]

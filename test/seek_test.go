@@ -301,7 +301,7 @@ func (o *orderChecker) read(c *marshal.Consumer, n int) {
 	}
 }
 
-func TestSeekInAWholeTopicClaimKeepsOtherPartitionsOffsets(t *testing.T) {
+func TestSeekInAWholeTopicClaimKeepsTheOffsetsOfOtherPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 3, nil))
@@ -364,7 +364,7 @@ func TestNextConsumerOfAMemberResumesAtTheExactOffsets(t *testing.T) {
 	})
 }
 
-func TestExternalOffsetCommitsBetweenTwoConsumersAllApply(t *testing.T) {
+func TestNextConsumerAdoptsExternalOffsetCommitsOnEveryPartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for _, whole := range []bool{false, true} {
 			b := newEnv(t)

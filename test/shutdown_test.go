@@ -290,7 +290,7 @@ func TestCloseWithAnEndedContextStillReleasesPartitions(t *testing.T) {
 		require.NoError(t, err)
 		eventually(t, "a to own all partitions", func() bool { return claimCount(m1) == 4 })
 		ended, cancel := context.WithCancel(t.Context())
-		cancel() // a deadline would cut the drain short, and the release could then be confirmed in time
+		cancel() // Cancel instead of setting a deadline. With a deadline, Close would end the drain early and might succeed in time.
 		require.ErrorIs(t, c.Close(ended), context.Canceled, "a message is in flight")
 		m2 := b.marshaler("b")
 		b.consumer(m2, marshal.ConsumerOptions{}, "t")

@@ -129,7 +129,7 @@ func TestSkipFreesTheKeyAndConcurrencySlotOfAHungHandler(t *testing.T) {
 	})
 }
 
-func TestSkipReachesAMessageInTheKeyFunction(t *testing.T) {
+func TestSkipAppliesToAMessageWhoseKeyFunctionIsRunning(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, "a", "b", "c")
 		entered := make(chan bool, 3)

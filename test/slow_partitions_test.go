@@ -277,7 +277,8 @@ func TestOnlyAStalledMessageReleasesAPartition(t *testing.T) {
 func TestSlowPartitionDoesNotDelayOthers(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
-		// A step must be far shorter than the system's time slice, or a busy machine can interrupt every other step.
+		// The test times the reads in steps of a few messages. A step must be far shorter than the
+		// operating system's time slice, or a busy machine could interrupt every second step.
 		const n, step = 5000, 10
 		m := b.marshaler("a", marshal.WithLease(testTTL, testTTL/25))
 		ctx := within(t, 4*patience)
@@ -299,8 +300,8 @@ func TestSlowPartitionDoesNotDelayOthers(t *testing.T) {
 			}
 			return c, stuck
 		}
-		waits := map[*marshal.Consumer]int{} // steps in which the fake clock has moved
-		// read returns the time that a step spends computing, on the real clock.
+		waits := map[*marshal.Consumer]int{} // for each consumer, how many calls of read had to wait on the fake clock
+		// read fetches and commits a few messages from c, and returns how long that took on the real clock.
 		read := func(c *marshal.Consumer) time.Duration {
 			begin, realBegin := time.Now(), testutil.Now()
 			for range step {
@@ -412,7 +413,7 @@ func TestSlowProcessingOfAMessageKeepsTheClaim(t *testing.T) {
 	}
 }
 
-func TestSlowPartitionDoesNotUseUpTheOthersBuffer(t *testing.T) {
+func TestSlowPartitionLeavesBufferSpaceForOtherPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		for p := range int32(4) {

@@ -23,7 +23,8 @@ func TestHealthyReportsAStallIfTheApplicationStopsReading(t *testing.T) {
 		b.CreateFilled("t", 10)
 		m := b.marshaler("a", unhurried)
 		heard := listen(t, m)
-		// A shorter StallTimeout is not reported any sooner, and could expire for a message in flight.
+		// A shorter StallTimeout would not make Healthy report the stall sooner, and could expire while
+		// a message is in flight.
 		c := b.consumer(m, marshal.ConsumerOptions{StallTimeout: problems.LastsAfter, CommitInterval: 20 * time.Millisecond}, "t")
 		read := func() {
 			msg, err := c.FetchMessage(within(t, patience))
@@ -135,7 +136,7 @@ func TestStallTimeoutMovesPartitionsToAHealthyMember(t *testing.T) {
 			var hung atomic.Int32
 			collectBut(t, b.consumer(sick, o, "t", "u"), func(*marshal.Message) bool { hung.Add(1); return true })
 			eventually(t, "the sick member to receive a message", func() bool { return hung.Load() > 0 })
-			o.StallTimeout, o.DrainTimeout = patience, patience // a late commit must not stall or be repeated
+			o.StallTimeout, o.DrainTimeout = patience, patience // Give the healthy member long timeouts, so that a late commit causes neither a stall nor a redelivery.
 			k := collect(t, b.consumer(well, o, "t", "u"))
 			eventually(t, "the healthy member to handle all messages", func() bool { return k.count() >= 80 })
 			end := 10

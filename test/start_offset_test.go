@@ -220,7 +220,7 @@ func TestWorkersStandByUntilTheConsumerGroupHasLeft(t *testing.T) {
 				return m, read
 			}
 			m, _ := standBy("a")
-			b.crash(m) // a worker that only stood by does not count as Marshal having taken over the group
+			b.crash(m) // This worker only waited for the consumer group to leave, so the next worker must wait too.
 			_, read := standBy("b")
 			b.groupReads(old, 70)
 			old.Close()
@@ -268,7 +268,7 @@ func TestOffsetForAnotherTopicIDAppliesOnlyOnAMirrorCluster(t *testing.T) {
 	})
 }
 
-func TestAnotherClientsLeaderEpochIsNotMistakenForTruncation(t *testing.T) {
+func TestLeaderEpochCommittedByAnotherClientIsNotMistakenForTruncation(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 100)
@@ -397,7 +397,7 @@ func TestLoggerExplainsWhyARecreatedTopicIsReadFromItsStart(t *testing.T) {
 			eventually(t, "all messages", func() bool { return k.count() == 10 })
 			m.Terminate()
 
-			usual, warnings := 1, 1 // the first start is at StartOffset
+			usual, warnings := 1, 1 // Expected numbers of log lines. The first start always logs "starting at StartOffset".
 			if c.StartOffset == marshal.StartEarliest {
 				usual, warnings = 2, 0
 			}
@@ -537,7 +537,7 @@ func TestWorkerStartsAtAnotherClientsOffsetEvenIfItsFirstCommitFails(t *testing.
 	})
 }
 
-func TestRunningGroupIgnoresCommitsOnThePartitionsOfACrashedMember(t *testing.T) {
+func TestTakeoverAfterACrashIgnoresAnOffsetCommittedByAnotherClient(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 100)
@@ -554,7 +554,7 @@ func TestRunningGroupIgnoresCommitsOnThePartitionsOfACrashedMember(t *testing.T)
 	})
 }
 
-func TestOffsetResetThatKeepsMarshalsMetadataIsOverwritten(t *testing.T) {
+func TestOffsetResetIsOverwrittenEvenIfTheCommitMetadataIsUnchanged(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)

@@ -277,7 +277,7 @@ func TestStateReportsHowLongAnotherMemberIsSilent(t *testing.T) {
 	})
 }
 
-func TestStateShowsSilentOverdueParkedAndReplacedOwners(t *testing.T) {
+func TestStateExplainsWhyAnOwnerIsNotSendingHeartbeats(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a", marshal.WithLease(3*testTTL, 0)) // an owner has the status "silent" for only part of a lease

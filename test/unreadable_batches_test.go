@@ -68,7 +68,7 @@ func TestCompactionGapIsCommittedOnlyAfterEarlierMessages(t *testing.T) {
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		eventually(t, "the partition", func() bool { return len(c.Stats().Partitions) == 1 })
-		require.NoError(t, c.Flush(within(t, patience))) // reports offset 0, before the consumer knows of the gap there
+		require.NoError(t, c.Flush(within(t, patience))) // This records offset 0 as the committed offset, before the consumer learns that compaction removed that record.
 		msg, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
 		require.EqualValues(t, 1, msg.Offset)

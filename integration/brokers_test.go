@@ -41,9 +41,10 @@ func (s *fixture) leader(topic string, partition int32) int32 {
 	return id
 }
 
-// testBrokerOutage has three workers read a replicated topic while act disrupts the broker that choose
-// returns. No partition may move and no worker may be evicted. The test measures how long delivery
-// pauses. The topic has a backlog, so that a pause in producing does not affect the result.
+// testBrokerOutage has three workers read a replicated topic while one broker is disrupted. The choose
+// function selects the broker, and the act function disrupts it. No partition may move and no worker
+// may be evicted. The test measures how long delivery pauses. The topic has a backlog, so that a pause
+// in producing does not affect the result.
 func testBrokerOutage(t *testing.T, choose func(s *fixture, topic string) int32, act func(s *fixture, broker string)) {
 	requireBrokers(t, threeBrokers)
 	s := newFixture(t)
@@ -92,8 +93,8 @@ func (s *fixture) flowing(topic string, partitions int) bool {
 	return len(fresh) == partitions
 }
 
-// pauses returns the longest gap between two deliveries for each partition that of selects. It counts
-// only the gaps that ended after since.
+// pauses returns the longest gap between two deliveries for each partition that passes the given
+// filter. It counts only the gaps that ended after the given time.
 func (s *fixture) pauses(topic string, since int64, of func(partition int32) bool) []time.Duration {
 	s.t.Helper()
 	logs, err := testutil.ReadHandoutLogs(s.dir)

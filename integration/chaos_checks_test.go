@@ -51,7 +51,7 @@ func (c *chaos) transact() *transactions {
 	return t
 }
 
-// transactAs writes with one producer until it fails.
+// transactAs creates one transactional producer, and writes transactions with it until an error occurs.
 func (c *chaos) transactAs(ctx context.Context, t *transactions, seed *uint64) error {
 	cfg := sarama.NewConfig()
 	cfg.Version = sarama.V3_6_0_0
@@ -183,8 +183,8 @@ func (c *chaos) end() {
 		v.Delivered, removed, v.Excused, len(c.losses))
 }
 
-// checkHooks checks the order of the hooks. It must run before testutil.NameLives renames the
-// re-created topic in the logs.
+// checkHooks checks the order of the calls of claim hooks. It must run before testutil.NameLives, which
+// gives each incarnation of the re-created topic its own name in the delivery logs.
 func (c *chaos) checkHooks(hooks map[string][]hooklog.Entry, logs []testutil.ProcessLog) {
 	calls, ok := map[hooklog.Hook]int{}, map[hooklog.Hook]int{}
 	for _, e := range slices.Concat(slices.Collect(maps.Values(hooks))...) {

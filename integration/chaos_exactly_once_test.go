@@ -12,7 +12,7 @@ import (
 )
 
 // onceChaos is a second group in the chaos test, whose workers use ExactlyOnce. It shares the brokers
-// and the coordination topic with the first, so their faults affect it too.
+// and the coordination topic with the main group, so faults injected into those affect both groups.
 type onceChaos struct {
 	*pipeline
 	fleet    *fleet
@@ -71,7 +71,8 @@ func (o *onceChaos) faults() []fault {
 	}
 }
 
-// restart starts a slot's next process, and waits until it handles the signal that cuts its network.
+// restart starts a new worker process under the slot's client ID. It waits until the process is ready
+// for the signal with which the test disconnects it from the brokers.
 func (o *onceChaos) restart(s *slot) {
 	o.fleet.startNext(s)
 	o.wait(s.p.Process+" to run", func() bool {

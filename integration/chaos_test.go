@@ -58,7 +58,7 @@ type chaos struct {
 	transactions                          *transactions
 	grown                                 int32
 	createdAt                             []int64                            // when each incarnation of recreatedTopic was created
-	archived                              map[testutil.Place][]testutil.Span // the messages of recreatedTopic's deleted incarnations, by testutil.NameOfLife
+	archived                              map[testutil.Place][]testutil.Span // the offsets produced to recreatedTopic before each of its deletions, under the names from testutil.NameOfLife
 	truncations                           []truncation
 	once                                  *onceChaos
 }
@@ -99,8 +99,8 @@ func (c *chaos) setUp() {
 			if slices.Contains(withHooks, client) {
 				w.Options.Hooks = &marshal.ClaimHooks{} // an empty value makes the worker install hooks that record their calls
 			}
-			w.DeadLetterTopic = deadLetters                       // a dead-lettered message counts as lost
-			w.Options.BalanceByLoad = !w.Options.ClaimEntireTopic // whole-topic workers do without it, so that the default assignment is tested too
+			w.DeadLetterTopic = deadLetters                       // the checkers report any message that becomes a dead letter as lost
+			w.Options.BalanceByLoad = !w.Options.ClaimEntireTopic // off for workers that claim whole topics, so that the default assignment is tested too
 			w.Options.CoPartition = slices.Equal(topics, c.joined)
 		}}
 		c.slots = append(c.slots, s)

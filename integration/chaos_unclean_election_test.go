@@ -28,7 +28,7 @@ func (c *chaos) loseCoordinationRecords() {
 	from := testutil.Now()
 	kafkaScript(c.t, "kill", fmt.Sprint(second))
 	c.inSync(first)
-	kept := c.written() // the second broker has at most this many records; count now, because workers write again right after its election
+	kept := c.written() // the most records that can survive the election; counted now, because workers append more right after it
 	c.replace(c.kill)   // the coordination records that reassign the killed worker's partitions will be lost
 	c.sleep(c.between(time.Second, 4*time.Second))
 	lost := c.written() - kept

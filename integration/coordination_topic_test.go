@@ -41,7 +41,7 @@ func (s *fixture) logEnds() map[int32]int64 {
 
 // The oldest records of the coordination topic are deleted while members are running. The members keep
 // their partitions, and a new worker joins from their snapshot.
-func TestCoordinationRetentionKeepsARunningGroup(t *testing.T) {
+func TestRetentionOfCoordinationTopicMovesNoPartition(t *testing.T) {
 	runInParallel(t)
 	s := newFixture(t, ttl(3*time.Second), ownCoordinationTopic)
 	const partitions = 6

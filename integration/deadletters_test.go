@@ -18,7 +18,8 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-// rejectAll produces records with franz-go, and makes each a dead letter until the test ends.
+// rejectAll produces records with franz-go, and starts a consumer that turns each of them into a dead
+// letter. The consumer runs until the test ends.
 func (s *fixture) rejectAll(deadLetterTopic string, records []*kgo.Record) *marshal.Consumer {
 	t, source := s.t, s.topic("source", 1, nil)
 	producer, err := kgo.NewClient(kgo.SeedBrokers(s.addrs...), kgo.DefaultProduceTopic(source),

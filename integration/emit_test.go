@@ -126,10 +126,11 @@ func TestEmitInvalidTimestampBlocksOnlyItsKey(t *testing.T) {
 	}
 }
 
-// An output compresses to less than the size limit, but the broker converts it to the topic's
-// compression.type, which exceeds the limit. Outputs of other keys follow it under a new producer
-// epoch. The limit that Healthy advises must be enough for the output.
-func TestHealthyAdvisesASizeLimitIfBrokerRecompressesOutput(t *testing.T) {
+// An output is within the topic's size limit as Marshal compresses it, but exceeds the limit once the
+// broker converts it to the topic's compression.type. Outputs of other keys are still written, under a
+// new producer epoch. The error from Healthy suggests a new limit, which must be large enough for the
+// rejected output.
+func TestHealthySuggestsASizeLimitThatFitsRecompressedOutput(t *testing.T) {
 	requireBrokers(t, oneBroker)
 	t.Parallel()
 	noise := make([]byte, 700_000)
@@ -158,7 +159,7 @@ func TestHealthyAdvisesASizeLimitIfBrokerRecompressesOutput(t *testing.T) {
 
 // The last transaction of a consumer group is still open when Marshal replaces that group.
 func TestNewConsumerWaitsForAPendingTransactionalOffset(t *testing.T) {
-	requireBrokers(t, oneBroker) // the embedded broker makes all of a group's offsets unstable
+	requireBrokers(t, oneBroker) // on the embedded broker, one pending transactional offset blocks reads of all the group's offsets
 	t.Parallel()
 	s := newFixture(t)
 	pending, other := s.source("pending", 11), s.source("other", 5)

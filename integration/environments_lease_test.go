@@ -45,7 +45,8 @@ func (g *gapMeter) received(partition int32) {
 // OnFetchRecordUnbuffered lets a gapMeter serve as a franz-go hook.
 func (g *gapMeter) OnFetchRecordUnbuffered(r *kgo.Record, _ bool) { g.received(r.Partition) }
 
-// take returns the longest gap since the last call, once a message has arrived after since.
+// take waits for a message that arrives after the given time. It then returns the longest gap between
+// messages since the previous call of take.
 func (g *gapMeter) take(s *fixture, since time.Time) (longest time.Duration) {
 	s.wait("a message", func() bool {
 		g.mu.Lock()
@@ -161,8 +162,8 @@ func (r *trial) shards() (partitions []*sarama.PartitionMetadata) {
 	return partitions
 }
 
-// groupFor returns the name of a new group. The broker leads that group's coordination partition if and
-// only if c.leader is set.
+// groupFor returns a new group name. If c.leader is set, the name maps to a coordination partition that
+// the given broker leads. Otherwise it maps to one that another broker leads.
 func (r *trial) groupFor(c leaseCase, broker int32, index int) string {
 	leaders := map[int32]int32{}
 	for _, p := range r.shards() {
@@ -192,7 +193,7 @@ func (r *trial) readWithLease(group string, ttl time.Duration, meter *gapMeter) 
 	require.NoError(r.t, err)
 	reading.Go(func() {
 		for msg, err := range c.Messages(context.Background()) {
-			if err == nil { // the other partitions lose their leader for a while
+			if err == nil { // errors are expected while partitions on the killed broker have no leader
 				meter.received(msg.Partition)
 				_ = msg.Commit() // Commit fails once the worker has terminated
 			}

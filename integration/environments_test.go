@@ -291,7 +291,7 @@ const maxIdle = 3 * time.Second
 // idleConnections stops the traffic for long enough that the broker closes unused connections.
 func idleConnections(r *trial) {
 	r.whileRunning = func() {
-		_, err := r.loads[0].Stop() // the offsets are not needed, because the next load reports them from offset 0
+		_, err := r.loads[0].Stop() // the produced offsets are not needed, because the next load generator reports all offsets from 0
 		require.NoError(r.t, err)
 		r.loads = nil
 		r.sleep(3 * maxIdle)

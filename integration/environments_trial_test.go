@@ -32,7 +32,7 @@ type trial struct {
 	*fixture
 
 	data                  string // the topic that both groups read
-	width                 int32  // its partition count
+	width                 int32  // the number of partitions of the data topic
 	topicConfig           map[string]string
 	interval              time.Duration // between two messages of a partition
 	initial               int           // how many workers of each group start at once
@@ -54,7 +54,8 @@ type trial struct {
 type durations struct{ marshal, franz time.Duration }
 
 func newTrial(t *testing.T) *trial {
-	// Without a watcher, the workers create the coordination topic and detect a crash themselves.
+	// The fixture's own observing member (the watcher) is left out, so that the workers must create the
+	// coordination topic and detect a crash themselves.
 	s := newFixture(t, ownCoordinationTopic, func(s *fixture) { s.unwatched = true })
 	data := "data-" + s.run
 	return &trial{
@@ -127,7 +128,8 @@ func (r *trial) startMarshal(name string) workers.Connection {
 	return w.Connection
 }
 
-// startBoth adds workers to both groups and waits until each reads that many partitions.
+// startBoth adds workers to the Marshal group and the franz-go group, and waits until each new worker
+// has read from the given number of partitions.
 func (r *trial) startBoth(step string, partitions int, names ...string) durations {
 	r.t.Helper()
 	since := testutil.Now()
@@ -157,7 +159,8 @@ func (r *trial) stopBoth(names ...string) {
 	}
 }
 
-// awaitReads waits until each named worker of both groups has read that many partitions.
+// awaitReads waits until each named worker, in both the Marshal group and the franz-go group, has read
+// from the given number of partitions.
 func (r *trial) awaitReads(step string, since int64, partitions int, names ...string) (took durations) {
 	r.t.Helper()
 	done := func(group string, reads func(string, int64) int, d *time.Duration) bool {

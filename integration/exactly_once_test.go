@@ -60,8 +60,9 @@ func TestExactlyOnceWaitsForStableOffsetsBetweenCommits(t *testing.T) {
 	assert.Zero(t, hasty, "transactions, out of %d, that did not wait for stable offsets", ended)
 }
 
-// A request gets no response, and reaches the broker when the next transaction has written its outputs.
-// That transaction then fails too, so anything that the late request commits would be repeated.
+// The network delays a request of one transaction, so that it reaches the broker only after the next
+// transaction has written its outputs. The test makes that second transaction fail too. If the late
+// request committed anything, the retry would then write it twice.
 func TestExactlyOnceDelayedRequestCausesNoDuplicate(t *testing.T) {
 	requireBrokers(t, oneBroker)
 	t.Parallel()
@@ -271,7 +272,8 @@ func TestExactlyOnceRecoversFromAKillInATransaction(t *testing.T) {
 	p.finishAndCheck()
 }
 
-// slowLink adds latency, which keeps a worker's transactions open for long enough to stop it inside one.
+// slowLink adds network latency, so that a worker's transactions stay open long enough for the test to
+// stop the worker during one.
 func slowLink(w *workers.Worker) { w.Connection.RoundTrip = 5 * time.Millisecond }
 
 func TestExactlyOnceFailingKeyBlocksNoOtherKey(t *testing.T) {

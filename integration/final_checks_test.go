@@ -42,10 +42,11 @@ func (s *fixture) verify() {
 	s.t.Logf("verify: %d records, %d replayed, %d findings, of these %d excused by a loss", r.Records, r.Replayed, found, found-len(r.Findings))
 }
 
-// excused reports whether a loss of coordination records explains a finding. A member that has not yet
-// noticed the loss can rely on a lost record: its Join, its Claim, or one that the hash in its
-// heartbeat covers. The hash differs only if the heartbeats queued during the outage have already
-// filled the offsets that were lost.
+// excused reports whether a loss of coordination records explains a protocol violation. A member that
+// has not yet noticed the loss can write records that depend on a lost one, such as its own Join or
+// Claim. Its heartbeat can also carry a hash of the group's history that includes lost records. That
+// hash is reported as wrong only if heartbeats queued during the outage have already reused the lost
+// offsets.
 func (s *fixture) excused(f replay.Finding) bool {
 	at := testutil.Now() - time.Since(f.Time).Nanoseconds()
 	within := slices.ContainsFunc(s.losses, func(l testutil.Loss) bool { return at >= l.Elected && at <= l.To })

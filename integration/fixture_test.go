@@ -44,7 +44,7 @@ type fixture struct {
 	client          *kafka.Client
 	admin           sarama.ClusterAdmin
 	watcher         *marshal.Marshaler
-	unwatched       bool // no watcher joins the group
+	unwatched       bool // if set, the fixture does not add its own observing member to the group
 	eventLog        *testutil.HandoutLog
 	files           []*os.File
 
@@ -56,7 +56,7 @@ type fixture struct {
 	members   []*workers.Member
 	loads     []*workers.Load
 	produced  map[testutil.Place][]testutil.Span
-	appends   []time.Duration // how long each append of fill took
+	appends   []time.Duration // how long each write took when the fixture filled a topic
 }
 
 // setting changes a fixture before it connects to the brokers.
@@ -213,7 +213,7 @@ func (s *fixture) partitions(name string) int {
 	return n
 }
 
-// fill appends n messages to each of the first partitions of a topic.
+// fill appends n messages to each of the given number of partitions of a topic, starting with partition 0.
 func (s *fixture) fill(topic string, partitions int32, n int) {
 	s.t.Helper()
 	s.fillInBatches(topic, partitions, n, 1000)
@@ -406,7 +406,8 @@ func (v view) even(members, partitions int) bool {
 	return slices.Max(counts)-slices.Min(counts) <= 1
 }
 
-// restarted reports whether a new instance of the client owns every partition that the client owned in was.
+// restarted reports whether a new instance of the client owns every partition that the client owned in
+// the earlier view.
 func (v view) restarted(was view, client string) bool {
 	for k, owner := range was.owner {
 		if owner == client && (v.owner[k] != client || v.run[k] == was.run[k]) {

@@ -78,7 +78,7 @@ func (f *fleet) stopProducing(topic string) {
 	delete(f.loadedPartitions, topic)
 }
 
-// startNext starts the next process of a slot.
+// startNext starts a new worker process under the slot's client ID.
 func (f *fleet) startNext(s *slot) {
 	f.t.Helper()
 	name := fmt.Sprintf("%s-%d", s.client, s.runs)
@@ -140,8 +140,8 @@ func (f *fleet) report() {
 	}
 }
 
-// vitals returns the peak resource use of each slot's process in the given last period, by client ID.
-// The processes must have run for that long.
+// vitals returns the recent peak resource use of the given workers, by client ID. The duration says how
+// far back to look. The processes must have run for at least that long.
 func (f *fleet) vitals(last time.Duration, of []*slot) map[string]workers.Vitals {
 	f.t.Helper()
 	all := map[string]workers.Vitals{}

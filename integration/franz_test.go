@@ -23,7 +23,7 @@ type franzGroup struct {
 	stops     map[string]func() // by member
 
 	mu       sync.Mutex
-	lastRead map[string]map[int32]int64 // testutil.Now, by member and partition
+	lastRead map[string]map[int32]int64 // when a message was last received (from testutil.Now), by member and partition
 	next     map[int32]int64            // the first offset that no member has received
 }
 

@@ -14,7 +14,8 @@ import (
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
 
-// cutter is a tap that closes connections while a leader has several Produce requests with outputs in flight.
+// cutter intercepts a worker's requests, and closes a connection while several Produce requests with
+// outputs are in flight to the same leader.
 type cutter struct {
 	tap
 	topic     string
@@ -41,7 +42,8 @@ func (c *cutter) hasOutputs(r *tapped) bool {
 	return ok && produce.Topics[0].Topic == c.topic
 }
 
-// cutSoon makes the cutter close a connection at the next opportunity.
+// cutSoon makes the cutter close one connection, the next time that several Produce requests are in
+// flight to the same leader.
 func (c *cutter) cutSoon() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -22,7 +22,7 @@ type tenure struct {
 	assigned       int64        // when OnAssigned returned
 	endedBy        hooklog.Hook // the hook that ended the tenure, or empty if it has not ended
 	ended          int64        // when that hook started
-	saved          int64        // when a timely OnRevoked returned, or 0
+	saved          int64        // when OnRevoked returned, if it met its deadline; otherwise 0
 }
 
 // hookChecker checks the calls of claim hooks against each other and against the delivery logs.
@@ -74,7 +74,8 @@ func (c *hookChecker) killed(process string) bool {
 	})
 }
 
-// tenures checks the order of one process's hooks, and returns its tenures of each partition, oldest first.
+// tenures checks the order of one process's hook calls. For each partition, it returns the periods from
+// a successful OnAssigned to the next OnRevoked or OnLost, oldest first.
 func (c *hookChecker) tenures(process string, entries []hooklog.Entry) map[testutil.Place][]*tenure {
 	all, open, running := map[testutil.Place][]*tenure{}, map[testutil.Place]*tenure{}, map[testutil.Place]hooklog.Hook{}
 	for _, e := range entries {
@@ -108,8 +109,8 @@ func (c *hookChecker) tenures(process string, entries []hooklog.Entry) map[testu
 	return all
 }
 
-// begunBy returns the tenures under a fencing token that had begun by the given time, oldest first. A
-// token has several tenures if a handover is cancelled or the topic is re-created.
+// begunBy returns the periods of ownership (tenures) under a fencing token that had begun by the given
+// time, oldest first. One token has several if a handover is cancelled or the topic is re-created.
 func begunBy(tenures map[testutil.Place][]*tenure, p testutil.Place, token, at int64) []*tenure {
 	p.Topic, _, _ = strings.Cut(p.Topic, "#") // see testutil.NameLives
 	all := slices.Concat(tenures[p], tenures[testutil.Place{Topic: p.Topic, Partition: -1}])
@@ -134,8 +135,8 @@ func (c *hookChecker) checkDeliveries(log testutil.ProcessLog, tenures map[testu
 	}
 }
 
-// checkSuccessors reports each later claim that started before the OnRevoked of t returned. It applies
-// only to an OnRevoked that returned in time.
+// checkSuccessors reports each later claim of the partition that started before the previous owner's
+// OnRevoked returned. It applies only to an OnRevoked that met its deadline.
 func (c *hookChecker) checkSuccessors(process string, t *tenure) {
 	if slices.ContainsFunc(c.losses, func(l testutil.Loss) bool { return l.From <= t.saved && t.ended <= l.To }) {
 		return
@@ -152,10 +153,11 @@ func (c *hookChecker) checkSuccessors(process string, t *tenure) {
 	}
 }
 
-// separateRestarts returns the logs with a separate fencing token for each tenure, in the order of the
-// real tokens. This is needed because testutil.Judge expects offsets to rise under each token. However,
-// a handover that is cancelled after OnRevoked restarts the claim at its committed offsets, under the
-// same token. The tokens of finished messages stay unchanged, because Judge ignores them.
+// separateRestarts returns the delivery logs with a separate fencing token for each successful
+// OnAssigned, in the order of the real tokens. The checker testutil.Judge expects offsets to rise under
+// each token. However, a handover that is cancelled after OnRevoked restarts the claim at its committed
+// offsets, under the same token. The tokens of finished messages stay unchanged, because Judge ignores
+// them.
 func separateRestarts(hooks map[string][]hooklog.Entry, logs []testutil.ProcessLog) []testutil.ProcessLog {
 	const mostRestarts = 100
 	least := int64(math.MaxInt64) // real tokens are too large to multiply
@@ -181,7 +183,7 @@ func separateRestarts(hooks map[string][]hooklog.Entry, logs []testutil.ProcessL
 			h.Token = first(h.Token)
 			out.Holdings = append(out.Holdings, h)
 		}
-		for _, f := range log.Refusals { // the message may be from any tenure so far
+		for _, f := range log.Refusals { // the failed commit may be for a message from before any of the claim's restarts
 			token := f.Token
 			for n := range restarts(f.Place, token, f.At) + 1 {
 				f.Token = first(token) + n
@@ -193,7 +195,9 @@ func separateRestarts(hooks map[string][]hooklog.Entry, logs []testutil.ProcessL
 	return separated
 }
 
-func TestCheckerAllowsRepeatsOnClaimRestartOnlyIfUnfinished(t *testing.T) {
+// A claim restarts under the same fencing token. The delivery checker must accept the redelivery of a
+// message only if it was unfinished at the restart, or if its commit failed.
+func TestCheckerAllowsARestartedClaimToRepeatUnfinishedWork(t *testing.T) {
 	const token = 1 << 61
 	place := testutil.Place{Topic: "t"}
 	hooks := map[string][]hooklog.Entry{}

@@ -16,7 +16,8 @@ import (
 // keyOfOffset returns the key that the Run workers of testutil/workers give a message.
 func keyOfOffset(offset int64) int64 { return offset / 2 % 4 }
 
-// handling is the last time that a message was processed, as a store with fencing would see it.
+// handling describes the last processing of a message. Processings are ordered by fencing token and
+// then by time, as a database that checks tokens would order them.
 type handling struct {
 	offset, token, at int64
 	process           string
@@ -38,7 +39,7 @@ func (h handling) after(other handling) bool {
 func checkNewestMessageIsLast(logs []testutil.ProcessLog, deleted []testutil.Finish, losses []testutil.Loss) error {
 	var errs []error
 	for place, last := range lastHandlings(logs) {
-		latest := map[int64]handling{} // by key, among the lower offsets
+		latest := map[int64]handling{} // for each key, the most recently processed message among the offsets visited so far
 		for _, offset := range slices.Sorted(maps.Keys(last)) {
 			newer, key := last[offset], keyOfOffset(offset)
 			older, ok := latest[key]

@@ -19,7 +19,7 @@ import (
 )
 
 // delivered returns the offsets of a partition that were delivered under a fencing token greater than
-// after, in the order of the delivery logs. It also returns the greatest of those tokens.
+// the given one, in the order of the delivery logs. It also returns the greatest token that it found.
 func (s *fixture) delivered(p testutil.Place, after int64) (offsets []int64, token int64) {
 	s.t.Helper()
 	logs, err := testutil.ReadHandoutLogs(s.dir)
@@ -38,7 +38,8 @@ func (s *fixture) delivered(p testutil.Place, after int64) (offsets []int64, tok
 	return offsets, token
 }
 
-// firstDeliveryAt returns when a partition first delivered a message under a fencing token greater than after.
+// firstDeliveryAt returns when a partition first delivered a message under a fencing token greater than
+// the given one.
 func (s *fixture) firstDeliveryAt(p testutil.Place, after int64) time.Duration {
 	s.t.Helper()
 	logs, err := testutil.ReadHandoutLogs(s.dir)

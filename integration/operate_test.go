@@ -102,7 +102,8 @@ func TestCommandLineDiagnosesAndRepairsARunningGroup(t *testing.T) {
 			running[name] = o.start(o.worker(name, []string{topic}, func(w *workers.Worker) { w.Read, w.Poison = workers.Run, "poison" }))
 		}
 	}
-	// caughtUp reports whether running workers own everything, and only partition 0 has this lag.
+	// caughtUp returns a condition: every partition is owned by a running worker, partition 0 has the
+	// given lag, and the others have none.
 	caughtUp := func(lag int64) func(marshal.GroupState) bool {
 		return func(s marshal.GroupState) bool {
 			return !slices.ContainsFunc(s.Keys, func(k marshal.KeyLag) bool {

@@ -60,7 +60,7 @@ type input struct {
 type output struct {
 	input
 	key     string
-	written int64 // as testutil.Now
+	written int64 // when the output was written, on the clock of testutil.Now
 }
 
 func newPipeline(s *fixture, inputs int32, outputConfigs map[string]string) *pipeline {
@@ -245,7 +245,8 @@ func (t *tally) find(counter *int, in input, what string) {
 	}
 }
 
-// tallyOutputs expects the outputs of each key in the order of their partition.
+// tallyOutputs counts the missing, repeated and misordered outputs. The outputs of each key must be in
+// the offset order of their inputs.
 //
 // A partition can have two owners while coordination records are lost, so a repetition is excused if
 // either copy was written then. A missing output or a wrong order never is.
@@ -308,8 +309,8 @@ func (p *pipeline) stopInTransaction(w *workers.Process, limit time.Duration) bo
 	}
 }
 
-// hasOpenOutputs reports whether a client's open transaction includes outputs and the checkpoint group.
-// A worker adds the group when its outputs are written.
+// hasOpenOutputs reports whether a client's open transaction includes both outputs and the Kafka group
+// to which it commits input offsets. A worker adds that group once its outputs are written.
 func (p *pipeline) hasOpenOutputs(client string) bool {
 	ctx, list := p.within(time.Second), kmsg.NewPtrListTransactionsRequest()
 	list.StateFilters = []string{"Ongoing"}

@@ -138,7 +138,7 @@ func TestCrashFailsOverSoonAfterTheLeaseExpires(t *testing.T) {
 				victim := s.start(s.worker("victim", []string{topic}))
 				s.start(s.worker("survivor", []string{topic}))
 				s.awaitBalanced(2, partitions)
-				s.watcher.Terminate()                                 // the survivor must detect the crash without its help
+				s.watcher.Terminate()                                 // the surviving worker must detect the crash without help from the fixture's observing member
 				s.sleep(time.Duration(2000+400*g) * time.Millisecond) // varies the time since the last heartbeat
 				killed := testutil.Now()
 				s.kill(victim)

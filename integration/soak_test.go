@@ -80,14 +80,15 @@ type soak struct {
 // span is the period from the start of a fault to the recovery.
 type span struct{ from, to time.Time }
 
-// sample holds the total resource use of the permanent slots, and the size of the group's coordination partition.
+// sample holds the total resource use of the workers that are never replaced, and the size of the
+// group's coordination partition.
 type sample struct {
 	at     time.Duration
 	vitals workers.Vitals
 	log    int64
 }
 
-// permanentSlots returns the slots whose processes are never replaced.
+// permanentSlots returns the workers whose processes the test never replaces.
 func (s *soak) permanentSlots() []*slot { return s.slots[:4] }
 
 func (s *soak) injectRandomFault(topic string) {

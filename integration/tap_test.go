@@ -42,7 +42,7 @@ type tapped struct {
 	frame []byte // may be changed in place
 }
 
-// through routes a worker's connections through a tap.
+// through routes a worker's connections through a tap, which intercepts the worker's requests.
 func through(t *tap) func(*workers.Worker) {
 	return func(w *workers.Worker) {
 		w.Config = sarama.NewConfig()
@@ -50,7 +50,8 @@ func through(t *tap) func(*workers.Worker) {
 	}
 }
 
-// holds wraps a condition so that it runs under the tap's lock, and thus never concurrently with the decide function.
+// holds wraps a condition so that it runs under the tap's lock. The condition then never runs
+// concurrently with the callback that decides what happens to each intercepted request.
 func (t *tap) holds(condition func() bool) func() bool {
 	return func() bool {
 		t.mu.Lock()

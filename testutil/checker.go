@@ -111,12 +111,12 @@ type finish struct {
 type claim struct {
 	token    int64
 	by       *ProcessLog
-	handouts []Handout // ordered by Before
+	handouts []Handout // the deliveries, ordered by when their calls started
 	offsets  spans
-	begins   int64 // the earliest Before
-	first    int64 // the earliest After: when the first delivery returned
-	lastCall int64 // the latest Before
-	last     int64 // the latest After: when the last delivery returned
+	begins   int64 // when the earliest delivering call started
+	first    int64 // when the first delivery returned
+	lastCall int64 // when the latest delivering call started
+	last     int64 // when the last delivery returned
 }
 
 func (j *checker) report(kind string, p Place, format string, args ...any) {
@@ -218,7 +218,7 @@ func (j *checker) checkRedeliveries(p Place, claims []*claim, n int) {
 	for _, h := range y.handouts {
 		delivered += h.Last + 1 - h.First
 	}
-	j.v.Duplicates += delivered - y.offsets.count() // repeats within y; checkOffsetOrder reports them
+	j.v.Duplicates += delivered - y.offsets.count() // offsets that one claim received twice; checkOffsetOrder reports them
 	rest := y.offsets
 	for i := len(before) - 1; i >= 0 && len(rest) > 0; i-- {
 		x := before[i]
@@ -229,10 +229,10 @@ func (j *checker) checkRedeliveries(p Place, claims []*claim, n int) {
 		rest = rest.without(again)
 		cause, at := j.cause(x, y)
 		if i+1 < len(before) {
-			if cause == "" { // a loss of coordination records may have rewound the claim after x, which then left these offsets to y
+			if cause == "" { // a loss of coordination records may have rewound the next claim, which then left these offsets to a later owner
 				cause, at = j.cause(x, before[i+1])
 			}
-			at = min(at, before[i+1].first) // x's commits no longer counted once its successor had started
+			at = min(at, before[i+1].first) // the old claim's commits no longer counted once its successor had started
 		}
 		done := j.finishedBy(p, x.by, at).without(refused(p, x))
 		known := again.and(done)
@@ -261,9 +261,9 @@ func (j *checker) addDuplicate(d Duplicate) {
 	j.v.Repeats = append(j.v.Repeats, d)
 }
 
-// cause returns the kill, freeze or loss of records that can explain redeliveries from x to y, or "" if
-// there is none. It also returns a cutoff time. Messages that x finished by then must have been
-// committed, so the cause does not excuse their redelivery.
+// cause returns the kill, freeze or loss of coordination records that can explain why messages of claim
+// x were redelivered to claim y, or "" if there is none. It also returns a cutoff time. Messages that x
+// finished by then must have been committed, so the cause does not excuse their redelivery.
 func (j *checker) cause(x, y *claim) (Cause, int64) {
 	kill, freeze := j.disruptions(x, y)
 	cause, at := Cause(""), y.first
@@ -285,8 +285,9 @@ func (j *checker) cause(x, y *claim) (Cause, int64) {
 	return cause, at - j.CommitWithin.Nanoseconds()
 }
 
-// disruptions returns the kill and the first freeze of x's process between the start of x and the first
-// delivery of y. Each is nil if there was none.
+// disruptions returns the kill and the first freeze of the process that held claim x. It considers only
+// the time from the start of x to the first delivery to the later claim y. Each result is nil if there
+// was none.
 func (j *checker) disruptions(x, y *claim) (kill, freeze *Happening) {
 	for i := range j.Logs {
 		for k := range j.Logs[i].Happenings {
@@ -316,8 +317,8 @@ func refused(p Place, x *claim) spans {
 	return setOf(all...)
 }
 
-// finishedBy returns the offsets of a partition that a process had finished by the given time. If by is
-// nil, it covers all processes.
+// finishedBy returns the offsets of a partition that a process had finished by the given time. If the
+// process is nil, it covers all processes.
 func (j *checker) finishedBy(p Place, by *ProcessLog, at int64) spans {
 	var done []Span
 	if !j.commits {

@@ -5,7 +5,8 @@ import (
 	"slices"
 )
 
-// concurrent reports whether the process has recorded the Concurrent event.
+// concurrent reports whether the process logged that it uses Run or RunBatch, which start messages out
+// of offset order.
 func (l *ProcessLog) concurrent() bool {
 	return slices.ContainsFunc(l.Happenings, func(h Happening) bool { return h.What == Concurrent && h.Process == l.Process })
 }

@@ -36,7 +36,7 @@ func TestJudgeRejectsRedeliveryOfRecordedFinishedRanges(t *testing.T) {
 
 // A loss of coordination records rewinds the partition to offset 0. Process b takes over, and hands the
 // partition over to c after the loss without having started offset 1.
-func TestJudgeExcusesRedeliveryTwoOwnersAfterCoordinationRecordsAreLost(t *testing.T) {
+func TestJudgeExcusesRepeatsByLaterOwnersAfterCoordinationRecordLoss(t *testing.T) {
 	const run = `
 		p a ca
 		h 100 102 t 0 100 0 2

@@ -51,7 +51,7 @@ type Cluster struct {
 // The package documentation has an example, and lists the differences from Apache Kafka.
 func NewCluster(t testing.TB, opts ...Option) *Cluster {
 	t.Helper()
-	if n := memnet.Of(t); n != nil { // one of this module's own tests
+	if n := memnet.Of(t); n != nil { // only Marshal's own tests have such an in-memory network
 		opts = append([]Option{func(s *settings) { s.network = n }}, opts...)
 	}
 	c, err := Start(opts...)

@@ -106,8 +106,8 @@ func TestClusterFillWritesNumberedMessages(t *testing.T) {
 }
 
 // TestLogAppendTimeUsesTheBrokersClock covers each codec, with batches of one record and of several. It
-// runs on sockets, because sarama keeps the channels of its SyncProducer and of zstd for the whole
-// process.
+// uses real sockets and the real clock, because sarama's SyncProducer and zstd codec share channels
+// across the whole process, which testing/synctest does not allow.
 func TestLogAppendTimeUsesTheBrokersClock(t *testing.T) {
 	t.Parallel()
 	c := NewCluster(t)

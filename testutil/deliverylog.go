@@ -328,7 +328,7 @@ func (l *ProcessLog) add(f [][]byte, topics map[string]string) error {
 	return nil
 }
 
-// parseRun reads what appendRun wrote.
+// parseRun parses the fields of a delivery log line that describes a range of offsets, as appendRun wrote them.
 func parseRun(f [][]byte, topics map[string]string) (Finish, error) {
 	var n [6]int64
 	for i, b := range f {

@@ -27,7 +27,7 @@ func inBubble(t *testing.T, test func(t *testing.T, c *Cluster)) {
 	})
 }
 
-// dial connects as the given client. A request that gets no response fails after patience.
+// dial connects as the given client. A request that gets no response fails after 30 s (the constant patience).
 func dial(t *testing.T, c *Cluster, clientID string) *brokerConn {
 	t.Helper()
 	w, err := c.connect(c.Addrs()[0], clientID)
@@ -197,7 +197,7 @@ func TestFaultsKillClosesTheConnectionsOfOneClient(t *testing.T) {
 		for _, w := range []*brokerConn{a1, a2, b} {
 			require.NoError(t, write(w))
 		}
-		_, err := c.Produce("t", 0, Text("x")) // leaves an idle connection of the Cluster's own
+		_, err := c.Produce("t", 0, Text("x")) // leaves open an idle connection that the Cluster itself uses
 		require.NoError(t, err)
 		assert.Zero(t, c.Faults().Kill("a"))
 		assert.Equal(t, 1, c.Faults().Kill("a-1"))
@@ -255,7 +255,8 @@ func TestParseRequestAcceptsTruncatedHeaders(t *testing.T) {
 	assert.Equal(t, request{key: 1, corr: 7, client: "a"}, parseRequest([]byte{0, 1, 0, 0, 0, 0, 0, 7, 0, 1, 'a', 9}))
 }
 
-func TestFaultOnOneBrokerSparesOtherBrokersAndClusterProduce(t *testing.T) {
+// The fault does not affect Cluster.Produce either, even on the faulty broker.
+func TestFaultOnOneBrokerDoesNotAffectOtherBrokers(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		c := NewCluster(t, WithBrokers(2), WithTopic("t", 8))
 		c.Faults().Add(Fault{Nodes: []int32{1}, Do: Cut}) // applies to every client

@@ -18,12 +18,13 @@ const (
 	releases             // the process stops being the owner
 )
 
-// op is an operation on a partition, and porcupine's input. It holds all that was observed, so there is no output.
+// op is an operation on a partition, as input for the linearizability checker porcupine. It holds all
+// that was observed, so the operation needs no separate output value.
 type op struct {
 	step        step
 	by          *ProcessLog // the process that performed it
 	token       int64
-	first, last int64 // the offsets, if step is receives
+	first, last int64 // the delivered offsets, if the operation is a delivery
 }
 
 func (o op) String() string {

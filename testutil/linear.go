@@ -38,7 +38,7 @@ type Linearity struct {
 	Operations   int               // claims, deliveries and releases in all partitions
 	LeftOut      int               // deliveries skipped where a long history was split into pieces
 	Exceptions   map[Exception]int // the number of deliveries that each exception allowed
-	Findings     []Finding         // per failed partition, the first operation that fits no order
+	Findings     []Finding         // for each partition that failed the check, the first operation that broke the rules
 }
 
 // Err returns an error that lists the violations, or nil if there are none. It also returns an
@@ -70,9 +70,9 @@ func (l *Linearity) Line() string {
 }
 
 const (
-	pieceSize     = 5_000            // porcupine's memory grows with the square of this
-	pieceTime     = 20 * time.Second // a timeout; a piece normally takes milliseconds
-	maxExceptions = 100              // the most operations of one piece that exceptions may allow
+	pieceSize     = 5_000            // operations checked at once; the checker's memory grows with the square of this
+	pieceTime     = 20 * time.Second // the timeout for checking one piece of a history, which normally takes milliseconds
+	maxExceptions = 100              // the most deliveries in one piece of a history that an Exception may excuse
 )
 
 // Linearize checks that each partition had one owner at a time. It uses the linearizability checker
@@ -100,7 +100,8 @@ func Linearize(e Evidence) *Linearity {
 	return l
 }
 
-// checkPartition checks the history of one partition, piece by piece.
+// checkPartition checks that one partition had one owner at a time. It splits a long history of
+// operations into pieces, and checks them in order.
 func (l *Linearity) checkPartition(p Place, ops []porcupine.Operation, e Evidence) {
 	at := ownership{next: -1}
 	pieces, left := splitHistory(ops, pieceSize)
@@ -172,9 +173,9 @@ func (s ownership) model(e Evidence) porcupine.Model {
 	}
 }
 
-// after returns the state at the end of a piece that has a valid order. Every valid order ends in the
-// same state, with one exception: if a claim ended and restarted under the same token, its next offset
-// is unknown.
+// after returns the partition's ownership at the end of a linearizable piece of its history. Every
+// valid order of the operations ends in the same state, with one exception: if a claim ended and
+// restarted under the same token, its next offset is unknown.
 func (s ownership) after(piece []porcupine.Operation) ownership {
 	for _, o := range piece {
 		if o := o.Input.(op); o.step == claims && o.token > s.token {
@@ -205,8 +206,9 @@ func (s ownership) after(piece []porcupine.Operation) ownership {
 	return s
 }
 
-// stuck takes a piece that has no valid order, and returns the index of the first operation that does
-// not fit. It also describes the last operation that does.
+// stuck takes a piece of a partition's history that is not linearizable, and returns the index of the
+// first operation that fits no valid order. It also returns a description of the last operation that
+// does fit.
 func (s ownership) stuck(piece []porcupine.Operation, e Evidence) (int, string) {
 	numbered := slices.Clone(piece)
 	for i := range numbered {
@@ -234,8 +236,8 @@ func (s ownership) stuck(piece []porcupine.Operation, e Evidence) (int, string) 
 	return stuck, before
 }
 
-// exception returns the Exception that allows piece[stuck], an operation that fits no valid order. It
-// returns "" if none does.
+// exception returns the documented exception to single ownership that allows piece[stuck], an operation
+// that is not linearizable. It returns "" if none does.
 func (e Evidence) exception(from ownership, piece []porcupine.Operation, stuck int) Exception {
 	at, o := piece[stuck], piece[stuck].Input.(op)
 	if o.step != receives {

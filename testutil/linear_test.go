@@ -12,8 +12,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// withClaims is a run without a violation, in which a hands t/0 over to b. Unlike the constant clean,
-// it also records the starts and ends of claims.
+// withClaims holds the delivery logs of a run without a violation, in which process a hands partition
+// t/0 over to process b. Unlike the constant named clean, it also records the starts and ends of
+// claims.
 const withClaims = `
 	p a ca
 	k 8 9 t 0 100
@@ -131,8 +132,9 @@ func TestLinearizeLetsOffsetsRestartInARecreatedTopic(t *testing.T) {
 	require.NoError(t, Linearize(again).Err())
 }
 
-// longHistory returns n deliveries of t/0. Processes a and b alternate as the owner. The argument each
-// is the number of messages per claim, and readers is the number of concurrent calls.
+// longHistory returns delivery logs with n deliveries of partition t/0, whose owner alternates between
+// processes a and b. The other arguments are the number of messages per claim and the number of
+// concurrent readers.
 func longHistory(n, each, readers int64) Evidence {
 	by := [2]ProcessLog{{Process: "a", Client: "a"}, {Process: "b", Client: "b"}}
 	for o := range n {
@@ -176,8 +178,9 @@ func TestLinearizeChecksALongHistoryInPieces(t *testing.T) {
 	}
 }
 
-// Linearize detects two of the violations that Plant adds for Judge, and the two that are for Linearize
-// alone. It does not look for lost messages.
+// Plant adds one kind of violation at a time to valid delivery logs. Linearize must detect an overlap
+// of owners, an offset that goes back, and a delivery under an old token or after the claim ended. It
+// does not look for lost messages.
 func TestHistoryWithAnInjectedViolationIsNotLinearizable(t *testing.T) {
 	for what, seen := range map[string]bool{"overlap": true, "regression": true, "stale": true, "released": true, "loss": false} {
 		e := Evidence{Logs: logs(t, withClaims), Produced: produced(0, 6)}

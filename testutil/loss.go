@@ -67,7 +67,8 @@ type claimID struct {
 	token int64
 }
 
-// tokenRenumberer renumbers the tokens of one process, by how many losses preceded each claim.
+// tokenRenumberer raises the fencing tokens in one process's log, according to how often coordination
+// records were lost before each claim began.
 type tokenRenumberer struct {
 	losses []Loss
 	step   int64
@@ -78,8 +79,9 @@ func (e *tokenRenumberer) begin(p Place, token, at int64) {
 	e.began[claimID{p, token}] = append(e.began[claimID{p, token}], at)
 }
 
-// token returns the renumbered token of the claim that was current at the given time. If the log has no
-// start of that claim, the time of the first call counts as its start.
+// token returns the renumbered fencing token of the claim that was current at the given time. If the
+// log does not record that claim's start, the time that is first passed to this method for the claim
+// counts as its start.
 func (e *tokenRenumberer) token(p Place, token, at int64) int64 {
 	began := at
 	all := e.began[claimID{p, token}]

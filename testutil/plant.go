@@ -87,8 +87,8 @@ func plantRegression(e *Evidence) error {
 	return fmt.Errorf("plant regression: no messages were delivered")
 }
 
-// plantLate adds a delivery under the token of a claim that has ended. The function after selects a
-// logged start or end of a claim, and the delivery is placed just after that entry.
+// plantLate adds a delivery under the token of a claim that has ended. The callback selects a logged
+// start or end of a claim, and the delivery is placed just after that entry.
 func plantLate(e *Evidence, what string, after func(over, by Holding) bool) error {
 	for i := range e.Logs {
 		l := &e.Logs[i]

@@ -19,7 +19,7 @@ func newQuirk[R kmsg.Response](name string, apply func(*rand.Rand, R)) quirk {
 	return quirk{name, func(r *rand.Rand, resp kmsg.Response) { apply(r, resp.(R)) }}
 }
 
-// throttle applies to every kind of response.
+// throttle sets a random throttle time in a response. It applies to every kind of response.
 var throttle = quirk{"throttled", func(r *rand.Rand, resp kmsg.Response) {
 	if t, ok := resp.(kmsg.SetThrottleResponse); ok {
 		t.SetThrottle(1 + r.Int32N(200))
@@ -142,7 +142,7 @@ var fetchQuirks = []quirk{
 	}),
 	fetchQuirk("no log start offset", func(_ *rand.Rand, p *fetched) { p.LogStartOffset = -1 }),
 	fetchQuirk("preferred replica", func(r *rand.Rand, p *fetched) {
-		p.RecordBatches, p.PreferredReadReplica = nil, r.Int32N(3) // it may not have the partition, or not exist
+		p.RecordBatches, p.PreferredReadReplica = nil, r.Int32N(3) // the named broker may not have the partition, or may not exist
 	}),
 	fetchQuirk("leader error", func(r *rand.Rand, p *fetched) { failFetch(p, leaderError(r)) }),
 	fetchQuirk("offset out of range", func(_ *rand.Rand, p *fetched) { failFetch(p, kerr.OffsetOutOfRange.Code) }),

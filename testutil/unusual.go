@@ -38,7 +38,7 @@ type streamID struct {
 type stream struct {
 	random *rand.Rand
 	quirk  quirk
-	burst  int // how many more responses get the quirk
+	burst  int // how many more responses get the same unusual change
 }
 
 // RespondUnusually makes the brokers send unusual responses until [Unusual.Stop] is called.
@@ -49,7 +49,8 @@ func (c *Cluster) RespondUnusually(seed uint64) *Unusual {
 	u := &Unusual{seed: seed, streams: map[streamID]*stream{}, counts: map[string]int{}}
 	u.stops = append(u.stops, c.faults.onResponse(u.change))
 
-	// The other unusual responses are edited after the broker has acted. These errors prevent the write instead.
+	// Other unusual responses are made by editing a response after the broker has handled the request.
+	// These errors instead reject the request, so that nothing is written.
 	refuse := func(key kmsg.Key, errs ...*kerr.Error) {
 		for _, err := range errs {
 			name := key.Name() + ": refused with " + err.Message

@@ -170,7 +170,7 @@ func Renewals(t *testing.T, open func(*testing.T, Kind) *Brokers) {
 	require.NotZero(t, l.Renewable)
 	p := l.consumeSteadily(loginAs(sarama.SASLTypePlaintext, Worker), l.Renewable+l.Renewable/4)
 	assert.False(t, p.logged.has("delivery is suspended") || p.logged.has("cannot"), "the worker should log no suspension or failure")
-	assert.Zero(t, p.closed, "connections closed") // the pool may add some when requests overlap
+	assert.Zero(t, p.closed, "connections closed") // only closes count, because the client may open more connections when requests overlap
 }
 
 // measureSchedulingDelay starts a goroutine that wakes every 10 ms. The function that it returns stops

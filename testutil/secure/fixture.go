@@ -241,8 +241,8 @@ type process struct {
 	c       *marshal.Consumer
 	w       *trackingDialer
 	logged  *logRecorder
-	dialled int32 // the connections opened before consumeSteadily's load began
-	closed  int   // the connections closed by the end of that load
+	dialled int32 // the connections opened before consumeSteadily began to produce
+	closed  int   // the connections closed by the time that consumeSteadily stopped producing
 	cancel  context.CancelFunc
 	wg      sync.WaitGroup
 
@@ -316,7 +316,7 @@ func (p *process) count() int {
 	return p.total
 }
 
-// problem returns the first read error for which is returns true, or nil.
+// problem returns the first read error that satisfies the given predicate, or nil.
 func (p *process) problem(is func(error) bool) (found error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -39,7 +39,7 @@ var delayed = []kmsg.Key{
 	kmsg.FindCoordinator, kmsg.DescribeGroups, kmsg.OffsetForLeaderEpoch,
 }
 
-// readings lists the ways in which a worker may read. The last two are RunBatch.
+// readings lists the APIs with which a worker may read. The last two entries both select Consumer.RunBatch.
 var readings = []workers.Reading{
 	workers.Fetch, workers.Channel, workers.Messages, workers.Batches, workers.Run, "run-batch", "run-batch-by-partition",
 }

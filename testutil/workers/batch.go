@@ -30,7 +30,7 @@ const (
 // batchKey is the progress of one key under RunBatch.
 type batchKey struct {
 	running    bool
-	next       int64   // all finished offsets are lower
+	next       int64   // one past the key's highest finished offset
 	unfinished []int64 // delivered but not finished, in order
 }
 
@@ -58,7 +58,7 @@ func (k *batchKey) start(offsets []int64, replayed bool) error {
 	return nil
 }
 
-// end ends the key's batch, in which its first n messages were finished.
+// end records that the batch holding this key has ended, and that it finished the key's first n messages.
 func (k *batchKey) end(n int) {
 	k.running = false
 	if n > 0 {
@@ -72,8 +72,9 @@ type keyRun struct {
 	messages []*marshal.Message
 }
 
-// handleBatch records only the messages that RunBatch must commit as finished. Those after a failed
-// message of their key therefore count as lost unless they are delivered again.
+// handleBatch is the worker's RunBatch handler. It logs a message as finished only if RunBatch must
+// commit it. So the messages that follow a failed one with the same key count as lost unless they are
+// delivered again.
 func (h *handler) handleBatch(ctx context.Context, ms []*marshal.Message) error {
 	replayed := marshal.IsReplay(ctx)
 	runs, fresh, err := h.startBatch(ms, replayed)
@@ -109,7 +110,7 @@ func (h *handler) handleBatch(ctx context.Context, ms []*marshal.Message) error 
 		h.record.Finished(msg.Topic, msg.Partition, msg.Token(), msg.Offset, msg.Offset)
 	}
 	for _, msg := range finished {
-		if msg.Context().Err() != nil { // ctx also ends with the other partitions of the batch
+		if msg.Context().Err() != nil { // ctx is not checked, because it also ends if the claim of another partition in the batch ends
 			h.record.Refused(msg.Topic, msg.Partition, msg.Token(), msg.Offset, msg.Offset)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 )
 
 func TestRunBatchWorkerDetectsKeyOrderViolations(t *testing.T) {
-	for name, c := range map[string]struct { // after a batch of 0, 1 and 8, in which 1 failed
+	for name, c := range map[string]struct { // each case follows a batch with offsets 0, 1 and 8, in which offset 1 failed
 		offsets         []int64
 		running, replay bool
 		valid           bool

@@ -39,10 +39,10 @@ type claimID struct {
 }
 
 type claimState struct {
-	queuedAt map[int64]int64 // testutil.Now by offset, until the first attempt
+	queuedAt map[int64]int64 // when each offset was queued (from testutil.Now); kept until its first attempt
 	keys     [keysPerPartition]keyState
 
-	batchKeys map[context.Context]*[keysPerPartition]batchKey // replaces keys under RunBatch
+	batchKeys map[context.Context]*[keysPerPartition]batchKey // used instead of the keys field under RunBatch
 }
 
 // keyState describes the message of a key that was started last.
@@ -112,9 +112,9 @@ func (h *handler) withClaim(msg *marshal.Message, f func(*claimState)) {
 	f(c)
 }
 
-// key returns a message's key, and records when the message was queued. Run checks the lease between
-// then and the first attempt, so that interval takes the place of a FetchMessage call in the delivery
-// log.
+// key returns a message's key, and records when the message was queued. The delivery log needs an
+// interval during which Marshal checked the lease. Under Run, that is the time from queueing to the
+// first attempt.
 func (h *handler) key(msg *marshal.Message) []byte {
 	h.withClaim(msg, func(c *claimState) { c.queuedAt[msg.Offset] = testutil.Now() })
 	if h.poisoned(msg) {

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	hookTime       = 200 * time.Millisecond // the longest that a hook works, unless it overruns
+	hookTime       = 200 * time.Millisecond // the longest that a hook takes, unless it deliberately misses its deadline
 	hookFailsOneIn = 8
 	overrunsOneIn  = 32 // one in this many calls of OnRevoked overruns its deadline
 )
@@ -39,8 +39,8 @@ func (m *Member) recordedHooks() *marshal.ClaimHooks {
 				<-ctx.Done()
 			}
 			err := hookWork()
-			// Lateness is measured against the deadline and not by the end of ctx, because a premature
-			// Release also ends ctx.
+			// The hook counts as late if its deadline has passed. ctx.Err cannot tell that, because ctx
+			// also ends if Marshal wrongly releases the partition early.
 			now := testutil.Now()
 			deadline, _ := ctx.Deadline()
 			returned(now, leased && m.leased() && time.Now().Before(deadline))

@@ -19,7 +19,7 @@ func CheckCoPartitioned(e testutil.Evidence, topics ...string) error {
 		testutil.Place
 		process string
 		token   int64
-		losses  int // the number of losses before the claim
+		losses  int // how often coordination records were lost before the claim
 	}
 	periods, seen := map[claim]testutil.Span{}, map[string]bool{}
 	for _, log := range e.Logs {

@@ -52,8 +52,8 @@ func newFixture(t *testing.T, b *testEnv, name string) *fixture {
 	return s
 }
 
-// newReadingFixture returns a fixture whose consumer still delivers messages itself, because Claims has
-// not been called.
+// newReadingFixture returns a fixture on whose consumer Claims has not been called. Messages therefore
+// still come from the consumer, not from individual claims.
 func newReadingFixture(t *testing.T, b *testEnv, name string) *fixture {
 	t.Helper()
 	s := &fixture{}
@@ -784,7 +784,7 @@ type chaosRun struct {
 	written    map[testutil.Place]int64
 	lostTokens map[int64]bool // tokens of lost claims, whose committed messages may be redelivered
 	restarted  map[int64]bool // tokens of claims that restarted after their drain timed out, and so redelivered what was uncommitted
-	keptTokens map[int64]bool // tokens that another consumer of the same process may reuse: those kept by Terminate(false), and those of manual claims
+	keptTokens map[int64]bool // fencing tokens that a later consumer in the same process may reuse: those of claims kept by Terminate(false), and those of manual claims
 }
 
 // actor is one process, from its start to its shutdown.
@@ -841,7 +841,8 @@ func (a *actor) listen(events iter.Seq[Event]) {
 			s.t.Errorf("%s missed %d events", a.name, e.Missed)
 		}
 		claim := place{testutil.Place{Topic: e.Topic, Partition: e.Partition}, e.Token}
-		// The handover was cancelled, or a new consumer took the claim before the terminating one had released it.
+		// A claim restarts after its drain timed out if the handover was cancelled, or if a new
+		// consumer took the claim before the terminating consumer had released it.
 		restarts := timedOut[claim] && (e.Kind == ClaimResumed || e.Kind == ClaimStarted)
 		if restarts {
 			delete(timedOut, claim)
@@ -1460,7 +1461,7 @@ func TestRandomAPICallsUnderNetworkFaults(t *testing.T) {
 	})
 }
 
-// place is a partition under one claim.
+// place identifies a partition together with the fencing token of one claim on it.
 type place struct {
 	testutil.Place
 	token int64

@@ -516,7 +516,7 @@ func BenchmarkIdleTraffic(b *testing.B) {
 			return p.HighWatermark, p.NumBytes
 		}
 		from, _ := size()
-		next := func(n int64) (time.Time, int64, int64) { // measured from record to record
+		next := func(n int64) (time.Time, int64, int64) { // waits until the topic has n records, so that the measurement starts and ends at a write
 			waitFor(b, "a record", func() bool { at, _ := size(); return at >= n })
 			at, total := size()
 			return time.Now(), at, total
@@ -613,9 +613,9 @@ func deliveringPartitions(c *Consumer) int {
 	return n
 }
 
-// tenure summarizes the messages of a partition that were delivered under one token. Times count from
-// the start of the trace. As in testutil.Judge, a message is delivered when the call that received it
-// returns.
+// tenure summarizes the messages that one owner received from a partition under one fencing token.
+// Times count from the start of the benchmark's recording. As in testutil.Judge, a message counts as
+// delivered when the call that received it returns.
 type tenure struct {
 	client      string
 	token       int64
@@ -638,7 +638,8 @@ func newTrace(t testing.TB) *trace {
 	return &trace{t: t, origin: time.Now(), tenures: map[int32][]tenure{}}
 }
 
-// workers goroutines read from each consumer, and each sleeps for handlerTime after a message.
+// Each consumer is read by a fixed number of worker goroutines, and each of them sleeps for handlerTime
+// after a message.
 const (
 	workers     = 4
 	handlerTime = time.Millisecond
@@ -693,7 +694,7 @@ func (tr *trace) note(client string, m *Message, at time.Duration) {
 	tr.tenures[m.Partition] = append(all, tenure{client: client, token: m.Token(), from: m.Offset, next: m.Offset + 1, first: at, last: at, count: 1})
 }
 
-// owner returns the latest tenure of a partition.
+// owner returns a summary of the messages that a partition's latest owner has received from it.
 func (tr *trace) owner(partition int32) tenure {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
@@ -739,8 +740,9 @@ func (tr *trace) moves() map[string][]time.Duration {
 	return took
 }
 
-// produceAhead keeps at least least unread messages in movedPartition, so that the benchmark does not
-// measure the producer's pace. It writes batches of 100, as a producer with a short linger time would.
+// produceAhead keeps the given minimum of unread messages in movedPartition, so that the benchmark does
+// not measure the producer's pace. It writes batches of 100, as a producer with a short linger time
+// would.
 func (tr *trace) produceAhead(b *testEnv, least int64) {
 	_, end, err := b.Offsets("t", movedPartition)
 	require.NoError(tr.t, err)

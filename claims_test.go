@@ -43,7 +43,7 @@ func TestClaimResumesAfterMessagesAlreadyDelivered(t *testing.T) {
 	})
 }
 
-func TestClaimDeliversMessagesFetchedBeforeTheApplicationReceivedIt(t *testing.T) {
+func TestClaimDeliversMessagesFetchedBeforeClaimsIsCalled(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 10)
@@ -222,7 +222,7 @@ func TestClaimsIteratorSkipsAClaimThatEndsWhileStarting(t *testing.T) {
 		cl := c.running()[0]
 		require.NoError(t, c.Seek(within(t, patience), "t", 0, 5))
 		eventually(t, "the claim to end", cl.isOver)
-		c.dispatcher.list(cl) // as the goroutine that started the claim would, a moment later
+		c.dispatcher.list(cl) // queues the claim for the Claims iterator, as the goroutine that started the claim would a moment later
 		c.dispatcher.mu.Lock()
 		defer c.dispatcher.mu.Unlock()
 		assert.NotContains(t, c.dispatcher.unyielded, cl)

@@ -223,7 +223,7 @@ func TestWithdrawingAChannelMessageWaitsForAConcurrentWithdrawal(t *testing.T) {
 	c.ConsumeChannel()
 	eventually(t, "a message in the channel", func() bool { return c.dispatcher.offering() == 0 })
 	var given *Claim
-	eventually(t, "the claim", func() bool { // the claim is listed only after its fetching has started
+	eventually(t, "the claim", func() bool { // the claim is available to Claims only after its fetching has started
 		c.dispatcher.mu.Lock()
 		defer c.dispatcher.mu.Unlock()
 		given = c.dispatcher.nextUnyielded() // as nextClaim does
@@ -263,7 +263,7 @@ func TestRejectedCommitAlsoWithdrawsChannelMessages(t *testing.T) {
 }
 
 // A message that waits in the channel is not in flight. So an application may leave it there without
-// losing the partition, and a slow application does not look twice as slow.
+// losing the partition, and the wait is not counted as time spent handling the message.
 func TestAnApplicationThatReceivesNothingKeepsItsPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
@@ -399,7 +399,7 @@ func TestChannelDeliversNothingFromAnEndedClaim(t *testing.T) {
 	}
 }
 
-func TestMessagesDeliveredInARowPerPartitionFollowHandlerSpeed(t *testing.T) {
+func TestSlowerHandlerGetsFewerConsecutiveMessagesPerPartition(t *testing.T) {
 	current := turn{quota: chunkSize}
 	for _, step := range []struct {
 		each time.Duration

@@ -127,7 +127,7 @@ func TestConsumerReceivesHistoryDiffersAndUpgradeNeededEvents(t *testing.T) {
 	})
 }
 
-func TestEachKindOfForeignRecordIsReported(t *testing.T) {
+func TestEachKindOfBadCoordinationRecordCausesAForeignRecordEvent(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		b.SkipAudit = "the test writes foreign records"

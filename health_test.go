@@ -41,7 +41,8 @@ func fetchOne(t *testing.T, c *Consumer) *Message { return fetchUncommitted(t, c
 
 func fromChannel(_ *testing.T, c *Consumer) *Message { return <-c.ConsumeChannel() }
 
-func TestHealthyReportsAStallEvenAfterReleaseUntilTheApplicationResumes(t *testing.T) {
+// The stall is reported even after the stalled partitions have been released to another member.
+func TestHealthyReportsAStallUntilTheApplicationResumes(t *testing.T) {
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()
 	for name, s := range map[string]struct {

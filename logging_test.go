@@ -55,14 +55,15 @@ func TestLostClaimIsLoggedOnceWithDetails(t *testing.T) {
 		}
 		assert.Zero(t, seen.Count("error", ""))
 
-		// If another instance has taken over a single claim, the event names it from the world state.
+		// If another instance has taken over a single claim, the event names that instance, as the
+		// world state records it.
 		m2.group.mu.Lock()
 		defer m2.group.mu.Unlock()
 		for key, c := range m2.claims {
 			w := m2.group.Log().World()
 			l, _ := w.Lease(key)
 			was := m2.instance
-			m2.instance[0]++ // as if the lease were another's
+			m2.instance[0]++ // as if another instance owned the claim
 			e := m2.loss(key, c, "taken over")
 			m2.instance = was
 			assert.Equal(t, l.Instance.String(), e.Instance)

@@ -38,8 +38,8 @@ var (
 	upTo            = testenv.UpTo
 )
 
-// Members have longLease, which outlasts a test's faults and a busy machine's pauses, unless the test
-// needs their lease to expire.
+// Members use longLease by default, which outlasts a test's faults and a busy machine's pauses. A test
+// that needs a lease to expire uses shortLease.
 var (
 	longLease  = WithLease(10*time.Second, testTTL/5)
 	shortLease = WithLease(testTTL, 0)

@@ -21,7 +21,7 @@ import (
 func TestCommitOfDeliveryFromEarlierClaimIsRejected(t *testing.T) {
 	for how, again := range map[string]func(t *testing.T, b *testEnv, m *Marshaler, c *Consumer){
 		"evicted": func(t *testing.T, b *testEnv, m *Marshaler, _ *Consumer) {
-			defer b.marshaler("watcher").Terminate() // stops the watcher, which could otherwise evict the next instance too
+			defer b.marshaler("watcher").Terminate() // the watcher evicts member "a", and must then stop, or it could evict "a" again after it rejoins
 			f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Drop})
 			eventually(t, "the eviction", func() bool { return !m.leaseValid() && partitionState(m, "t", 0).Instance == "" })
 			f.Remove()

@@ -148,7 +148,7 @@ func shardMate(group string) string {
 	}
 }
 
-func TestForeignRecordIsReportedOnceAndCounted(t *testing.T) {
+func TestBadCoordinationRecordIsReportedOnceAndCounted(t *testing.T) {
 	for name, c := range map[string]struct {
 		value []byte
 		says  string
@@ -191,7 +191,7 @@ func TestForeignRecordIsReportedOnceAndCounted(t *testing.T) {
 }
 
 // A Base record resets the group's history. Records that the earlier members had in flight may still arrive after it.
-func TestLateRecordsJustAfterAHistoryResetAreNotReportedAsForeign(t *testing.T) {
+func TestLateRecordsAfterAHistoryResetCauseNoForeignRecordEvent(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		m := b.marshaler("a")
@@ -209,14 +209,15 @@ func TestLateRecordsJustAfterAHistoryResetAreNotReportedAsForeign(t *testing.T) 
 	})
 }
 
-// forgeNext writes m's next record. The lock keeps m from using that sequence number first.
+// forgeNext forges a coordination record in m's name, with m's next sequence number. The lock keeps m
+// from using that number first.
 func (b *testEnv) forgeNext(m *Marshaler, write func(*testenv.FakeMember)) {
 	m.group.mu.Lock()
 	defer m.group.mu.Unlock()
 	write(&testenv.FakeMember{Broker: b.Broker, ID: m.instance, Seq: m.member.Seq(), TTL: testTTL})
 }
 
-// forge writes member a's next record.
+// forge forges a coordination record in the name of member "a", with that member's next sequence number.
 func (x *hostileEnv) forge(write func(*testenv.FakeMember)) { x.forgeNext(x.m, write) }
 
 // forgeAhead forges a record with a sequence number that member a cannot reach before it reads the
@@ -317,8 +318,8 @@ func TestHostileValuesFromAMemberDoNotAffectOthers(t *testing.T) {
 	})
 }
 
-// The test appends copies of the members' records, both at once and later. It also copies another
-// group's records into this group.
+// The test appends copies of the members' coordination records, both immediately and after a delay. It
+// also copies another group's records into this group.
 func TestDuplicatedCoordinationRecordsChangeNothing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		x := newHostileEnv(t)
@@ -495,7 +496,7 @@ func (x *hostileEnv) findings() []string {
 }
 
 // ownedBy returns how many partitions the member with that client ID owns. It returns -1 if there is no
-// such member, or only a parked one.
+// such member, or if it has left with its partitions reserved for a restart.
 func (x *hostileEnv) ownedBy(client string) int {
 	x.m.group.mu.Lock() // State is too slow to poll in a large group
 	defer x.m.group.mu.Unlock()

@@ -424,7 +424,8 @@ func TestACleanShutdownReportsTheLastOutcomesOfAReplay(t *testing.T) {
 			t.Cleanup(stop)
 			b.WaitCommitted("t", 0, 1)
 
-			// From here on only urgent reports are written, as is the case just after any report of a running replay.
+			// Reports of a replay's outcomes are rate-limited. This fakes a recent report, so that from
+			// here on only urgent ones are written.
 			m.group.mu.Lock()
 			m.replays.pacer.Due(extension.ReplayReport(key, []extension.ReplayResult{{Request: 1, Outcome: extension.ReplayHandled}}),
 				m.cluster.clock.Now().Mono+time.Hour, true)

@@ -46,7 +46,7 @@ func TestFlushBacksOffWhileHeartbeatsDoNotCommitItsOffset(t *testing.T) {
 }
 
 // A worker whose metadata briefly reverts to a deleted topic reports that topic's ID in a heartbeat.
-func TestRunningClaimCorrectsAnOutdatedTopicIDInItsHeartbeat(t *testing.T) {
+func TestOutdatedTopicIDInAHeartbeatIsCorrectedByThePartitionOwner(t *testing.T) {
 	onFakeClock(t, func(t *testing.T, _ *testEnv, c *Consumer) {
 		m := c.m
 		first, err := c.ReadMessage(t.Context())

@@ -25,7 +25,7 @@ func TestTopicsFlagSelectsBacklogWorkloadsByKind(t *testing.T) {
 	assert.Len(t, backlogContents(), 2)
 }
 
-func TestDownloadedBytesTargetUsesTheWorseOfKeyAndPartitionOrder(t *testing.T) {
+func TestDownloadSizeTargetIsCheckedAgainstMarshalsWorstResult(t *testing.T) {
 	text, _ := verdicts(measured{Topics: []readings{{content: content{Name: "lag_100k"}, Rounds: []map[string]result{{
 		"marshal-by-key":       {Downloaded: 110, Stored: 100},
 		"marshal-by-partition": {Downloaded: 130, Stored: 100},
@@ -40,7 +40,7 @@ func TestTopicCopyBenchmarksHaveTheirOwnTableAndTargets(t *testing.T) {
 	var m measured
 	for _, c := range backlogContents() {
 		results := map[string]result{}
-		for i, mode := range c.modesOfRound(0) { // the modes are Marshal, franz-go, and Marshal at the Git commit that it is compared with
+		for i, mode := range c.modesOfRound(0) { // the modes are the clients to measure: Marshal, franz-go, and Marshal built from another Git commit
 			results[mode] = result{Messages: 1e6, Bytes: 84e6, CPU: 3, RSS: 90, FirstData: 1, Seconds: 1 + []float64{2, 0.84, 8}[i]}
 		}
 		m.Topics = append(m.Topics, readings{c, []map[string]result{results}})

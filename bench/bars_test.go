@@ -9,7 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// round returns the results of one benchmark round of a million messages, from the CPU seconds of each mode.
+// round returns the results of one benchmark round of a million messages. cpu holds the CPU seconds
+// that each client used.
 func round(cpu map[string]float64) map[string]result {
 	all := map[string]result{}
 	for mode, v := range cpu {
@@ -21,7 +22,7 @@ func round(cpu map[string]float64) map[string]result {
 func TestBenchmarkRatiosCompareClientsWithinTheSameRound(t *testing.T) {
 	rs := readings{Rounds: []map[string]result{
 		round(map[string]float64{"a": 1, "b": 2, "c": 4}),
-		round(map[string]float64{"a": 10, "b": 20, "c": 5}), // the machine was slow, but not for c
+		round(map[string]float64{"a": 10, "b": 20, "c": 5}), // in this round, the machine was slow while a and b ran, but not while c did
 		round(map[string]float64{"a": 1, "b": 4}),
 		round(map[string]float64{"b": 1}),
 	}}
@@ -123,7 +124,7 @@ func TestBenchmarkReportListsAndCountsMetAndMissedTargets(t *testing.T) {
 	assert.Equal(t, 3, missed)
 }
 
-func TestQuickRunPrintsP99WithoutCheckingIt(t *testing.T) {
+func TestQuickBenchmarkRunPrintsP99LatencyButDoesNotCheckItsTarget(t *testing.T) {
 	m := measured{
 		Topics: []readings{{
 			content: content{Name: "tail_200", Modes: []string{"marshal-channel", "franz-group"}},

@@ -196,7 +196,8 @@ func (f *meteredFleet) franzClient(options ...kgo.Opt) *kgo.Client {
 	return client
 }
 
-// measure prints the fleet's row.
+// measure lets the workers run for the given duration, and prints their coordination traffic as one row
+// of the results table.
 func (f *meteredFleet) measure(workers int, span time.Duration) {
 	f.sent.Store(0)
 	f.received.Store(0)

@@ -46,7 +46,7 @@ func TestPartitionWaitBenchmarkCountsAPartitionThatNeverDelivers(t *testing.T) {
 	})
 }
 
-func TestLiveTrafficCPUTargetIsMetIfCloseToAMinimalClientsCPU(t *testing.T) {
+func TestLiveCPUTargetIsAlsoMetByComingCloseToAMinimalClient(t *testing.T) {
 	for floor, want := range map[float64]string{0.8: "1.125 of_floor limit<=1.150 met", 0.75: "1.200 of_floor limit<=1.150 missed"} {
 		text, _ := verdicts(measured{Topics: []readings{{
 			content: content{Name: "tail_5k", Modes: []string{"marshal-channel", "franz-group"}},

@@ -167,13 +167,13 @@ func TestOrdinaryCredentialsGetNoWarning(t *testing.T) {
 	}
 }
 
-func TestWarningNamesAPropertyLineThatIsIgnoredForItsSyntax(t *testing.T) {
+func TestMalformedPropertyLineIsIgnoredWithAWarning(t *testing.T) {
 	for _, line := range []string{`"client.rack=hunter2"`, `"client.rack": "hunter2",`, "KAFKA_CLIENT_RACK=hunter2", "export CLIENT_RACK=hunter2", "client-rack: hunter2"} {
 		assert.Contains(t, typosOf(t, mustParse(t, ssl+line)), "line 2 has no effect; write it as client.rack=VALUE", line)
 	}
 }
 
-func TestAnErrorNamesTheTypoThatMayCauseIt(t *testing.T) {
+func TestConfigErrorNamesTheTypoThatIsTheLikelyCause(t *testing.T) {
 	for text, cause := range map[string]string{
 		ssl + "ssl.truststore.location=testdata/trust.jks\nssl.truststore.password='hunter2'": "line 3: ssl.truststore.password: the value is in quotes",
 		ssl + "ssl.ca.location=${CERTS}/ca.pem":                                               "variable that was not expanded",

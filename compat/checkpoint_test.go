@@ -13,16 +13,16 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-// heldBack describes a group that depends on its extension state. Every partition has a poison
-// message, and all later messages are finished, except in partition 0. That one is paused, and one
-// of the messages that wait in it is skipped.
+// heldBack describes a group whose next worker must know its pause, its skip and its finished ranges.
+// Every partition has a poison message, and all later messages are finished, except in partition 0.
+// That partition is paused, and one of the messages that wait in it is skipped.
 type heldBack struct {
 	PoisonAt, PausedAt, Skipped int64
 	End                         int64 // of every partition
 }
 
-// holdBack brings a group with a single worker into the state that heldBack describes. It uses the
-// marshal command of that worker's version.
+// holdBack blocks every partition of a single-worker group with a poison message. It then pauses
+// partition 0 and skips one message there, using the marshal command of that worker's version.
 func (f *runFleet) holdBack(worker string) *heldBack {
 	f.t.Helper()
 	f.producePoison()
@@ -36,7 +36,8 @@ func (f *runFleet) holdBack(worker string) *heldBack {
 	return h
 }
 
-// catchUp waits until a worker has finished the partitions that are not paused, from offset from on.
+// catchUp waits until a worker has finished all messages from the given offset on, in the partitions
+// that are not paused.
 func (f *runFleet) catchUp(worker string, h *heldBack, from int64) {
 	f.t.Helper()
 	h.End = f.produced
@@ -55,7 +56,7 @@ func (f *runFleet) assertHeldBack(worker string, h *heldBack) {
 	f.t.Helper()
 	f.launch(worker)
 	from := h.End
-	f.produce(afterPoison) // these have the same keys, so they finish after any redelivered ones
+	f.produce(afterPoison) // these messages reuse the earlier keys, so they finish after any that are redelivered
 	f.catchUp(worker, h, from)
 	finished := f.finished(worker)
 	assert.Empty(f.t, finished[0], "%s ignored the pause", worker)
@@ -89,8 +90,9 @@ func offsetsBetween(from, to int64) (offsets []int64) {
 	return offsets
 }
 
-// The test runs in both directions, so it covers an upgrade and a rollback. In each, the next worker
-// starts once from the coordination records and once from a checkpoint alone.
+// The test covers both an upgrade and a rollback. In each, one worker starts by replaying all
+// coordination records, and another starts from a snapshot, after the earlier records have been
+// deleted.
 func TestPauseSkipAndFinishedRangesSurviveAnUpgradeAndARollback(t *testing.T) {
 	inBothDirections(t, built(laterReleases), func(fleet *fleet, writer, reader string) {
 		f := withRun(fleet)

@@ -45,7 +45,8 @@ func TestCLIExitCodesAndJSONAreBackwardCompatible(t *testing.T) {
 func testFirstCommands(t *testing.T, release version) {
 	x := loadFixture(t, groupFixtures, release)
 	f := x.restore(t, x.Records[:x.Running])
-	// The first release lists a junk key as a group, so the junk is added after the groups are compared.
+	// The first release would list the key of a malformed coordination record as a group. So that
+	// record is written only after the versions' lists of groups have been compared.
 	damage := sync.OnceFunc(func() {
 		_, err := f.Produce(marshal.MarshalTopic, lease.ShardOf("damaged"), testutil.Message{Key: []byte("damaged"), Value: []byte("junk")})
 		require.NoError(t, err)
@@ -176,7 +177,8 @@ func flatten(path string, value any) (lines []string) {
 	switch value := value.(type) {
 	case map[string]any:
 		for name, field := range value {
-			// Whether an owned partition has a "why" depends on the age of the last heartbeat.
+			// The "why" field of an owned partition is left out, because its presence depends on the
+			// age of the last heartbeat.
 			if name != "why" || value["instance"] == nil {
 				lines = append(lines, flatten(path+"."+name, field)...)
 			}

@@ -18,7 +18,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-const deadLetterTopic = "orders.dlq" // as in ./reject
+const deadLetterTopic = "orders.dlq" // the topic to which the program in ./reject writes dead letters
 
 // deadLetter is a record of the dead-letter topic.
 type deadLetter struct {
@@ -107,8 +107,9 @@ func TestDeadLettersKeepTheirPartitionAndHeaders(t *testing.T) {
 	})
 }
 
-// An operator copies one version's dead letters back, and they fail again under the other version.
-func TestDeadLettersCopiedBackDescribeTheNewFailure(t *testing.T) {
+// An operator copies one version's dead letters back to the source topic, and they fail again under the
+// other version.
+func TestDeadLetterThatFailsAgainGetsHeadersForTheNewFailure(t *testing.T) {
 	forEachReleaseInParallel(t, laterReleases, func(t *testing.T, release version) {
 		var released []deadLetter
 		readFixture(t, deadLetterFixtures, release, &released)

@@ -15,11 +15,12 @@ import (
 )
 
 func TestDiscardSurvivesASnapshotByEveryRelease(t *testing.T) {
-	// rejecter is the oldest built release that writes dead letters, and keeper the oldest that keeps
-	// discards. They are the second and the third release, unless QUICK is set.
+	// Among the releases that were built, rejecter is the oldest that writes dead letters, and keeper
+	// is the oldest that preserves the record of discarded dead letters. They are the second and the
+	// third release, unless QUICK is set.
 	rejecter, keeper := built(laterReleases)[0], built(level5OrLater)[0]
 	var tooOld []string
-	for _, release := range built([]version{secondRelease, firstRelease}) { // as the command sorts their names
+	for _, release := range built([]version{secondRelease, firstRelease}) { // in the order in which the marshal command prints their names
 		tooOld = append(tooOld, string(release)+"-1")
 	}
 	forEachReleaseInParallel(t, builtReleases, func(t *testing.T, release version) {

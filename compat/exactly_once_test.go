@@ -98,8 +98,8 @@ func (f *runFleet) countHandled() map[string]int {
 	}
 }
 
-// Clean handovers in both directions neither lose nor repeat a message. A Seek takes effect even if its
-// record is gone, and only a released worker's snapshot reflects it.
+// Clean handovers to and from a released worker neither lose nor repeat a message. A Seek takes effect
+// even if its record has been deleted and its result survives only in a released worker's snapshot.
 func TestExactlyOnceSharesAGroupWithARelease(t *testing.T) {
 	forEachReleaseInParallel(t, built(laterReleases), testExactlyOnceSharesAGroup)
 }

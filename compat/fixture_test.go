@@ -31,7 +31,7 @@ type fixture struct {
 
 	TopicIDs map[string][]byte
 	Offsets  []committedOffset
-	Digests  map[int64]string // by log start offset: 0, and just before each snapshot
+	Digests  map[int64]string // hashes of the replayed records and state, by the offset where the replay starts: 0, or just before a snapshot
 	Running  int64            // after this many records, workers own partitions
 	Records  [][]byte         // the group's coordination records, from offset 0
 
@@ -196,7 +196,8 @@ func TestRecordGroup(t *testing.T) {
 	writeFixture(t, groupFixtures, x)
 }
 
-// complete adds what a stopped fleet has left in Kafka, and the digests from the given offsets on.
+// complete fills in the fixture from a group whose workers have stopped: its records, offsets and topic
+// IDs. For each start offset, it also stores a hash of the result of replaying the records from there.
 func (x *fixture) complete(f *fleet, starts ...int64) {
 	x.readNewRecords(f)
 	x.release, x.Offsets = f.release, f.offsets()

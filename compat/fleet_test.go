@@ -39,9 +39,10 @@ var (
 	alarm         = regexp.MustCompile(`.* event=(ForeignRecord|HistoryDiffers|UpgradeNeeded).*`)
 	ownerMetadata = regexp.MustCompile(`^marshal topic=\S+ token=\d+ client=(\S+)`)
 
-	// joinRace matches a false alarm of the first release, which does not depend on who wrote the
-	// records. A joining worker can read a snapshot before its rationalizer gets there. It then takes
-	// the rationalizer's first record for a rewound log, and joins again after one lease.
+	// joinRace matches a false alarm that the first release logs, whichever version wrote the records.
+	// A joining worker can read a snapshot before its background reader of the coordination topic gets
+	// that far. The worker then mistakes that reader's first record for a sign that the log was
+	// rewound, and joins again after one lease.
 	joinRace = regexp.MustCompile(`marshal: handed offset \d+ again: `)
 )
 

@@ -16,7 +16,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-func TestReleasedWorkersIgnoreIndexAndGapRecords(t *testing.T) {
+func TestReleasedWorkersIgnoreRecordsThatIndexTheCoordinationTopic(t *testing.T) {
 	forEachReleaseInParallel(t, builtReleases, func(t *testing.T, release version) {
 		f := newFleet(t, release)
 		f.start("released-1")
@@ -43,8 +43,9 @@ func TestReleasedWorkersIgnoreIndexAndGapRecords(t *testing.T) {
 	})
 }
 
-// fillShard writes so many harmless records of another group that a current worker then writes a gap
-// record and an index of the shard.
+// fillShard writes many harmless records of another group to this group's partition of the coordination
+// topic. A current worker then writes two records that shorten later searches of that partition: an
+// index, and a gap, which marks offsets that need not be read.
 func (f *fleet) fillShard() {
 	probe := testutil.Message{
 		Key: []byte(testenv.GroupsInShard(shard, "neighbour", 1)[0]), Value: wire.AppendRecord(nil, &lease.Record{Kind: lease.KindProbe}),

@@ -98,7 +98,8 @@ func (x fixture) extensionStates(t *testing.T) map[string]*extension.State {
 	return states
 }
 
-func TestCrashReplayAndTransactionStateOfEachReleaseIsDecoded(t *testing.T) {
+// The recovery state consists of crash records, replays and transactions.
+func TestRecoveryStateWrittenByEachReleaseIsDecoded(t *testing.T) {
 	forEachRelease(t, level5OrLater, func(t *testing.T, release version) {
 		x := loadFixture(t, recoveryFixtures, release)
 		for source, state := range x.extensionStates(t) {
@@ -166,7 +167,7 @@ func (x fixture) assertCheckpoints(t *testing.T) {
 	}
 }
 
-func TestCurrentVersionResumesAReleasesReplaysAndTransactions(t *testing.T) {
+func TestUpgradedWorkerResumesReplaysAndTransactions(t *testing.T) {
 	forEachReleaseInParallel(t, level5OrLater, func(t *testing.T, release version) {
 		x := loadFixture(t, recoveryFixtures, release)
 		for start := range x.Digests {

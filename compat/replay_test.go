@@ -90,7 +90,8 @@ func TestReplayCommandWorksAcrossVersions(t *testing.T) {
 	})
 }
 
-func TestReplayIsRefusedForOldOwnersAndSurvivesOldSnapshots(t *testing.T) {
+// The test also checks that a replay is refused while the partition's owner is too old to support it.
+func TestReplayRequestSurvivesASnapshotByAnOldRelease(t *testing.T) {
 	forEachReleaseInParallel(t, built([]version{firstRelease, secondRelease}), func(t *testing.T, release version) {
 		const first = " -topic orders -partition 0"
 		const replay = "replay" + first + " -offset 0"

@@ -87,7 +87,7 @@ func (x fixture) assertRestored(t *testing.T, state *extension.State) {
 }
 
 // A current worker delivers both partitions again, except for the skipped message and the one that crashes.
-func TestCurrentVersionKeepsAReleasesSkipsAndCrashesAfterASeekBack(t *testing.T) {
+func TestSkipsAndCrashRecordsSurviveASeekBackAndAnUpgrade(t *testing.T) {
 	forEachReleaseInParallel(t, level6OrLater, func(t *testing.T, release version) {
 		x := loadFixture(t, restoreFixtures, release)
 		for start := range x.Digests {

@@ -18,8 +18,8 @@ const (
 	afterPoison = 20 // messages per partition
 )
 
-// runFleet is a fleet whose workers use Consumer.Run and cannot finish a poison message. Workers
-// of the first release can.
+// runFleet is a group of worker processes that use Consumer.Run and always fail on a poison message.
+// Workers of the first release lack Run, and handle that message like any other.
 type runFleet struct {
 	*fleet
 	poisonAt int64
@@ -125,7 +125,7 @@ func (f *runFleet) publishRanges(owner, successor string) {
 
 	f.launch(successor)
 	next := f.produced
-	f.produce(afterPoison) // these have the same keys, so they finish after any redelivered ones
+	f.produce(afterPoison) // these messages reuse the earlier keys, so they finish after any that are redelivered
 	f.awaitFinished(successor, next)
 	require.Zero(f.t, f.countFinished(successor, f.poisonAt+1), "%s repeated finished messages", successor)
 	f.verify()

@@ -18,9 +18,9 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// Feature level 6 adds the restoring Seek, a directive about interrupted partitions, and checkpoint
-// sections. One worker of level 5 reads these records as they are written, and another one starts from
-// the snapshot.
+// Feature level 6 of the protocol adds coordination records and snapshot sections for an application
+// that seeks back to its own stored offset in OnAssigned. One worker of level 5 reads these records as
+// they are written, and another one starts from the snapshot.
 func TestSeekToStoredOffsetWorksInAGroupWithTheThirdRelease(t *testing.T) {
 	forEachReleaseInParallel(t, built([]version{thirdRelease}), testStoredOffsetsBesideLevel5)
 }

@@ -119,7 +119,8 @@ func TestWorkerResumesFromKafkaOffsetsCommittedByAnotherVersion(t *testing.T) {
 	})
 }
 
-// A worker that took the other version's commit for an operator's reset would rewind to it.
+// A worker that mistook the other version's lagging commit for an operator's offset reset would rewind
+// to that offset.
 func TestLaggingKafkaOffsetOfAnotherVersionIsNotTakenForAReset(t *testing.T) {
 	inBothDirections(t, builtReleases, func(f *fleet, writer, reader string) {
 		f.start(writer)
@@ -133,8 +134,10 @@ func TestLaggingKafkaOffsetOfAnotherVersionIsNotTakenForAReset(t *testing.T) {
 	})
 }
 
-// A current owner records a stray consumer in directives that the first release does not know.
-func TestStrayConsumersCommitIsHandledInAMixedVersionGroup(t *testing.T) {
+// A consumer outside Marshal joins Kafka's group of the same ID and commits an offset. The partition's
+// owner, of the current version, notes that in coordination records that the first release does not
+// know.
+func TestMixedVersionGroupToleratesACommitByANonMarshalConsumer(t *testing.T) {
 	forEachReleaseInParallel(t, builtReleases, testStrayCommit)
 }
 
@@ -162,7 +165,7 @@ func testStrayCommit(t *testing.T, release version) {
 	stray.Close()
 	f.awaitCommits()
 	f.await("a directive about its departure", func() bool { return f.count("directive", before) > 0 })
-	f.start("released-2") // this worker replays the directives about the stray consumer
+	f.start("released-2") // this worker replays the coordination records about the non-Marshal consumer
 	f.stop("released-1", "released-2")
 	f.joinFromSnapshot("released-3", f.logEnd())
 	f.stop("current-1")

@@ -230,7 +230,8 @@ func TestForwardExamplesRespondAndStoreAsDocumented(t *testing.T) {
 			assert.Equal(t, http.StatusUnprocessableEntity, status, "%.30q", value)
 		}
 
-		// Each key gets order 1 from partition 0, offset 10 and token 5, and then order 2 as below.
+		// For each key, the test first sends order 1 with partition 0, offset 10 and token 5. It then
+		// sends order 2 with the partition, offset and token in the table below.
 		want := map[string]int{}
 		for key, c := range map[string]struct{ partition, offset, token, stored int }{
 			"later":                  {0, 11, 5, 2},

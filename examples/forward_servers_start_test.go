@@ -22,8 +22,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
-// site starts the programs of one case, in a copy of forward/testdata/servers. The methods that are
-// named after a server return its address once it listens.
+// site starts the web servers and proxies of one test case, in a copy of forward/testdata/servers. Each
+// method that is named after a server starts it, and returns its address once it listens.
 type site struct {
 	t       *testing.T
 	dir     string

@@ -33,7 +33,8 @@ const (
 	// A case without a hang is measured once, after the forwarders have found their limits.
 	warmUp, measurement = 2 * time.Minute, 4 * time.Minute
 
-	// After a hang, a recoveryWindow that reaches leastShare must begin within the recovery time.
+	// After the database hangs, throughput must recover within 10 minutes: a one-minute window with
+	// acceptable throughput must begin by then.
 	recovery, recoveryWindow = 10 * time.Minute, time.Minute
 
 	sampling                        = 5 * time.Second
@@ -62,6 +63,7 @@ func (c serverCase) capacity() float64 {
 	return float64(c.workers) / c.work.Seconds()
 }
 
+// marshal forward must use most of a service's capacity, with real web servers and proxies.
 func TestRealServers(t *testing.T) {
 	binary := os.Getenv("FORWARDER")
 	if binary == "" {
@@ -199,9 +201,9 @@ func (s *site) requireResponseToCheck(addr netip.AddrPort) {
 	require.Zero(s.t, s.logSize(), "the handler mistook the health check for a message")
 }
 
-// shareAfterHang makes the database hang, and returns the throughput as a fraction of the capacity as
-// soon as it is high enough. Live traffic alone is too little for that, so the fraction is reached
-// while the backlog is processed.
+// shareAfterHang makes the database hang for a while, and waits for throughput to recover. It returns
+// the throughput as a fraction of the service's capacity. New messages alone arrive too slowly to reach
+// the required fraction, so it is reached while the backlog is processed.
 func (c serverCase) shareAfterHang(f *fleet) float64 {
 	t, marker := f.site.t, f.site.path("database-hangs")
 	f.watch(time.Minute)
@@ -223,8 +225,8 @@ func numberedOrder(n, key int) (testutil.Message, int32) {
 	return testutil.Message{Key: fmt.Append(nil, key), Value: fmt.Append(nil, n)}, int32(key % orderPartitions)
 }
 
-// produceBacklog writes each key's messages in a row, so that the last can overtake an abandoned
-// request for the first.
+// produceBacklog writes each key's messages consecutively. A key's last message can then overtake a
+// request for its first message that the forwarder has abandoned but the service still runs.
 func produceBacklog(t *testing.T, broker *testutil.Cluster, messages int) {
 	partitions := map[int32][]testutil.Message{}
 	for n := range messages {
@@ -384,8 +386,9 @@ func (s *site) logSize() int64 {
 	return info.Size()
 }
 
-// awaitIdle waits for the abandoned requests in the service's queue, which can still make keys
-// stale. A case that has already gone badly can leave many minutes of them, so the wait is limited.
+// awaitIdle waits for the service to finish the queued requests that the forwarders have abandoned,
+// because those can still overwrite a key's newer message. A failing test case can leave many minutes
+// of such requests, so the wait is limited.
 func (s *site) awaitIdle() {
 	for deadline := time.Now().Add(timeout); time.Now().Before(deadline); {
 		before := s.logSize()

@@ -130,7 +130,7 @@ func coordinationRecords(t *testing.T, broker *testutil.Cluster) (records []leas
 
 // podArgs returns the arguments that a manifest gives to the worker, with the test's addresses.
 func podArgs(t *testing.T, manifest string, broker *testutil.Cluster, listen string) []string {
-	return append(containerArgs(t, manifest), "-brokers", broker.Addrs()[0], "-listen", listen) // the last value counts
+	return append(containerArgs(t, manifest), "-brokers", broker.Addrs()[0], "-listen", listen) // these flags override the manifest's, because they come last
 }
 
 // containerArgs returns the arguments as the manifest has them.

@@ -156,15 +156,15 @@ func TestSnippetsDeclareWhatTheyUse(t *testing.T) {
 		maps.Copy(known, imports(t, code))
 	}
 	for page, blocks := range snippets(t) {
-		var program string // the page's files of package main so far
+		var program string // the code of package main that the page has shown so far
 		for _, block := range blocks {
-			if match := excerpt.FindStringSubmatch(block); match != nil { // its program declares the rest
+			if match := excerpt.FindStringSubmatch(block); match != nil { // the block is an excerpt, so the file that it comes from declares the names that it uses
 				assert.Subset(t, declarations(t, readAll(t, match[1])[match[1]]), declarations(t, block), page)
 				continue
 			}
 			names, packages := undefined(t, block)
 			isFile := strings.HasPrefix(block, "package main\n")
-			if isFile || strings.Contains(block, "\nfunc Test") { // these are saved beside the earlier files
+			if isFile || strings.Contains(block, "\nfunc Test") { // a reader saves such a block beside the page's earlier files, so it may use their names
 				names = slices.DeleteFunc(names, func(problem string) bool {
 					name := strings.TrimPrefix(problem, "undefined: ")
 					return strings.Contains(program, "\nfunc "+name+"(") || strings.Contains(program, "\ntype "+name+" ")
@@ -190,7 +190,7 @@ func TestSnippetsDeclareWhatTheyUse(t *testing.T) {
 }
 
 // An empty BatchErrors is a non-nil error, which fails the batch once middleware wraps it.
-func TestExamplesReturnBatchErrorsThroughErr(t *testing.T) {
+func TestExamplesReturnTheResultOfBatchErrorsErr(t *testing.T) {
 	for name, code := range programs(t) {
 		file := parse(t, code)
 		for node := range ast.Preorder(file) {

@@ -88,9 +88,9 @@ func TestGroupListCountsDeadLetters(t *testing.T) {
 	})
 }
 
-func TestGroupListSpreadsSlowDeadLetterCountsOverUpdates(t *testing.T) {
+func TestGroupListSpreadsSlowDeadLetterCountingOverSeveralRefreshes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const updates = 6 // enough updates that the first counts become due again before the last
+		const updates = 6 // so many refreshes that the first groups are due for a recount before the last groups are counted
 		src := newManyGroups(updates * parallelSummaries)
 		for _, name := range src.names {
 			src.letters[name] = fakeDeadLetters{waiting: 1, err: context.DeadlineExceeded}

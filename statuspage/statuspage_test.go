@@ -55,8 +55,8 @@ func TestStatusPageServesOnlyReadRequestsForAllowedGroups(t *testing.T) {
 	assert.NotEqual(t, policy, get(h, "/").Header().Get("Content-Security-Policy"), "the nonce must change")
 }
 
-// In these tests, synctest also fails the test if a goroutine leaks.
-func TestStatusPageReadsStateOnceForAllViewersAndNotWhileIdle(t *testing.T) {
+// The page also reads no state while it has no viewers. In these tests, synctest fails the test if a goroutine leaks.
+func TestStatusPageViewersShareOneReadOfTheState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		src := newFakeSource(1, 1, 1)
 		h := newHandler(src)
@@ -109,7 +109,8 @@ func TestUnknownGroupsDoNotEvictARealOneFromTheCache(t *testing.T) {
 	assert.Equal(t, "billing", h.watched[0].name)
 }
 
-func TestMessageRatesIgnoreRewindsAndGapsAndKeepABoundedHistory(t *testing.T) {
+// The test also checks that the history of samples is bounded.
+func TestMessageRatesIgnoreOffsetRewindsAndGapsBetweenSamples(t *testing.T) {
 	var trend trend
 	sample := func(second, next, end int64) figures {
 		p := []partitionView{{offsets: offsets{next, end}, figures: unknownFigures}}

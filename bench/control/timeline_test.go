@@ -10,8 +10,8 @@ var origin = time.Unix(1_000_000, 0)
 
 func ms(n int) time.Time { return origin.Add(time.Duration(n) * time.Millisecond) }
 
-// flow returns the deliveries of one partition, one every 50 ms between two times. who is the number of
-// the process that receives them.
+// flow returns the deliveries of one partition to process number who. There is one every 50 ms in the
+// interval [from, to], which is given in milliseconds.
 func flow(who, from, to int) (all []delivery) {
 	for t := from; t <= to; t += 50 {
 		all = append(all, delivery{at: ms(t), offset: int64(t / 50), who: who})

@@ -48,7 +48,8 @@ func get(t assert.TestingT, registry *prometheus.Registry) string {
 	return response.Body.String()
 }
 
-// awaitSeries waits for a scrape with all of these lines, given without the group and the client.
+// awaitSeries waits until a scrape contains all the wanted lines. They are written without the group
+// and client labels.
 func awaitSeries(t *testing.T, registry *prometheus.Registry, want ...string) (text string) {
 	t.Helper()
 	shorten := strings.NewReplacer(`client="a\"\n",consumer=`, "", `,group="g"`, "")
@@ -60,7 +61,7 @@ func awaitSeries(t *testing.T, registry *prometheus.Registry, want ...string) (t
 	return text
 }
 
-func TestTwoConsumersInOneRegistry(t *testing.T) {
+func TestCollectorsOfTwoConsumersCanShareARegistry(t *testing.T) {
 	broker := testutil.NewCluster(t, testutil.WithTopic("invoices", 1))
 	m := join(t, broker)
 	orders, wide := consume(t, broker, m, "orders", 1), consume(t, broker, m, "wide", 5)

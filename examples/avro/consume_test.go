@@ -31,7 +31,8 @@ var writtenWith = map[int]string{
 	unrelated: `{"type":"record","name":"Order","fields":[{"name":"note","type":"string"}]}`,
 }
 
-// encode returns an order with a quantity of 5, as far as the schema has those fields.
+// encode returns an order with a quantity of 5, encoded with the given schema. Fields that the schema
+// lacks are left out.
 func encode(t *testing.T, schemaID int, id int64) testutil.Message {
 	fields := struct {
 		Note     string `avro:"note"`
@@ -43,7 +44,8 @@ func encode(t *testing.T, schemaID int, id int64) testutil.Message {
 	return testutil.Message{Key: fmt.Append(nil, id), Value: value}
 }
 
-// failingRegistry starts a registry whose first responses fail in each way in turn, and returns its URL.
+// failingRegistry starts a schema registry and returns its URL. Its first responses are failures, each
+// of a different kind.
 func failingRegistry(t *testing.T) string {
 	registry := srfake.NewRegistry()
 	for id, schema := range writtenWith {

@@ -98,7 +98,7 @@ func TestMain(m *testing.M) {
 	pgtest.Main(m, func() error { return run(faultyHandler) })
 }
 
-// fleet adds the sums of the payments to a pgtest.Fleet.
+// fleet is a pgtest.Fleet that also tracks the sum of the payments to each account.
 type fleet struct {
 	*pgtest.Fleet
 	paid map[string]int64

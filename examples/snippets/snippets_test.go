@@ -63,7 +63,7 @@ func checkNoOrderIsLost(t *testing.T, broker *testutil.Cluster, run func(context
 }
 
 func TestWorkersLoseNoOrderWhileTheStoreFails(t *testing.T) {
-	t.Run("work", func(t *testing.T) { // on sockets, because work takes no dialer
+	t.Run("work", func(t *testing.T) { // uses real sockets, because the function work takes no dialer
 		t.Parallel()
 		broker := newBroker(t)
 		checkNoOrderIsLost(t, broker, func(ctx context.Context, handle marshal.Handler) error {

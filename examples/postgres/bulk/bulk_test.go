@@ -122,7 +122,7 @@ func TestSchemaChangeDoesNotMakeAValidReadingADeadLetter(t *testing.T) {
 	}
 }
 
-// fleet adds the valid readings that were produced to a pgtest.Fleet.
+// fleet is a pgtest.Fleet that also remembers the valid sensor readings that the test has produced.
 type fleet struct {
 	*pgtest.Fleet
 	want []string

@@ -118,7 +118,7 @@ func TestLateDatabaseWritesAreFencedAndChangeNoTotal(t *testing.T) {
 	assert.Equal(t, []int64{8}, totals(t, db), "replays in any order")
 }
 
-// fleet adds each partition's expected total to a pgtest.Fleet.
+// fleet is a pgtest.Fleet that also tracks each partition's expected total.
 type fleet struct {
 	*pgtest.Fleet
 	want []int64

@@ -38,7 +38,8 @@ func (f *fleet) countRecords() int {
 	return len(members) + others
 }
 
-func TestControlCommandsWriteNothingOnBadInputNoOpOrDryRun(t *testing.T) {
+// The commands have bad input, would change nothing, or are dry runs.
+func TestControlCommandsWithoutEffectWriteNoRecords(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		m, c := f.member("worker-1")

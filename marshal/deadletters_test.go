@@ -192,7 +192,7 @@ func TestSuggestedCommandRepeatsErrorFilterAsTyped(t *testing.T) {
 	assert.Contains(t, tool.selection(), diagnose.Flag("error", typed))
 }
 
-func TestReplaySuggestsDiscardOnlyIfItWouldMatchJustTheFailures(t *testing.T) {
+func TestReplaySuggestsDiscardOnlyForTheDeadLettersThatFailed(t *testing.T) {
 	for _, c := range []struct {
 		flags   string
 		result  marshal.ReplayResult

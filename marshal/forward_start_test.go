@@ -34,7 +34,8 @@ func TestForwardParsesStartFlag(t *testing.T) {
 	}
 }
 
-func TestForwardRefusesAmbiguousStartFlag0WithoutCommittedOffsets(t *testing.T) {
+// The flag -start 0 is ambiguous. Once every partition has a committed offset, it only causes a warning.
+func TestForwardRefusesStartZeroIfAPartitionHasNoCommittedOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		client, err := kafka.Dial(timeoutContext(t), "test", f.Addrs(), f.Config("test"))

@@ -325,7 +325,8 @@ func TestForwardDrainsWhileTheServiceStops(t *testing.T) {
 	})
 }
 
-func TestForwardWithoutKafkaExitsWith3OnTimeoutAnd0OnSignal(t *testing.T) {
+// The exit code is 3 when the connection attempt times out, and 0 if a signal comes first.
+func TestForwardExitCodesWhenKafkaIsUnreachable(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		args := []string{"-brokers", testenv.RefusingAddr(t), "-group", "g", "-topic", "orders", "-url", "http://" + testenv.RefusingAddr(t)}
 		assert.Zero(t, startForwarder(t, args...).stop(), "a signal while the forwarder connects should give exit code 0")

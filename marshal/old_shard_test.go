@@ -177,7 +177,7 @@ func TestCommandsOnGigabyteShard(t *testing.T) {
 		stop()
 		neighbours.Upgrade()
 		neighbours.Age(11*time.Minute, workers) // all groups write a snapshot
-		age(570 * workers)                      // the shard's index is then as old as it can get
+		age(570 * workers)                      // age the shard until just before its next index would be written
 		neighbours.Run(workers)
 		f.checkQueries(names[0], 50e6, 5*time.Second)
 		for _, command := range []string{"state -group orders -at 1m", "pause -group orders -topic orders", "seek -group orders -topic orders -earliest"} {

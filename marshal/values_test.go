@@ -68,7 +68,7 @@ func parseResult(args ...string) string {
 	return fmt.Sprintf("%s|%d|%d|%s|%v", *topic, *partition, *offset, *since, *timeout)
 }
 
-func TestPartitionAndOffsetArgumentsParseQuotedOrNot(t *testing.T) {
+func TestPartitionAndOffsetArgumentsAreParsedWithOrWithoutQuotes(t *testing.T) {
 	for text, want := range map[string]string{
 		"pay/1 offset 3": "pay|1|3", "offset 3 of pay/1": "pay|1|3", "pay/1 at offset 3": "pay|1|3", "pay/1: offset 3": "pay|1|3",
 		"pay/1@3": "pay|1|3", "pay partition 1 offset 3": "pay|1|3", "a.b-c_d/10 offset 1,234,567.": "a.b-c_d|10|1234567",

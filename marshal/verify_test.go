@@ -222,7 +222,7 @@ func eventfulLog(t *testing.T) (shard int32, log []testutil.Message, state marsh
 	f.waitUntilCaughtUp(m1, 1)
 	m2, _ := f.member("w2")
 	f.waitUntilCaughtUp(m1, 2)
-	m3, c3 := f.member("w3") // w3 joins, parks its partitions for a restart, reclaims them, and leaves
+	m3, c3 := f.member("w3") // w3 joins, stops while keeping its partitions for a restart, reclaims them, and leaves
 	f.waitUntilCaughtUp(m1, 3)
 	require.True(t, c3.Terminate(false))
 	m3.Terminate()
@@ -245,7 +245,7 @@ func eventfulLog(t *testing.T) (shard int32, log []testutil.Message, state marsh
 	require.Regexp(t, `^1 group, \d+ records, \d+ of them replayed: 0 findings\n$`, out)
 
 	shard = f.shard()
-	state = m2.State() // this can precede the copy, because no partition moves any more
+	state = m2.State() // the state can be read before the records are copied, because no partition moves any more
 	log = f.readShard(shard)
 	f.copyTo("clean", shard, log)
 	code, out, errs = f.command("verify", "-log-topic", "clean", "-group", "orders", "-o", "json")

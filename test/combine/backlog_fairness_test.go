@@ -183,7 +183,8 @@ func TestAHangingBacklogDoesNotLimitAnotherTopicsConcurrency(t *testing.T) {
 	})
 }
 
-// Topic t's blocked messages make it the topic that uses the most memory, however long its healthy partition waits.
+// The blocked messages stay in memory, so their topic always uses more memory than the other one. Its
+// only healthy partition must still be fetched.
 func TestHealthyPartitionIsFetchedThoughTheRestOfItsTopicIsBlocked(t *testing.T) {
 	endless := backlog{Partitions: 40, Batches: 30, Sizes: []int{90 * kB}, Message: 45 * kB}
 	withBacklog(t, backlog{Partitions: 40, Spare: 1, Batches: 1, Sizes: []int{90 * kB}, Message: 90 * kB}.withTopics(endless), func(t *testing.T, c *backlogFixture) {
@@ -322,8 +323,8 @@ func TestABacklogDoesNotDelayACaughtUpTopicOnASaturatedNetwork(t *testing.T) {
 						return err
 					}, marshal.RunOptions{Concurrency: 1000, Order: marshal.OrderNone})
 				}
-				// The messages that hang are small. If they caused a memory shortage, that alone would
-				// give their topic the lowest priority.
+				// The messages whose handler calls hang are small. Large ones would cause a memory
+				// shortage, and that alone would give their topic the lowest priority for fetching.
 				for _, p := range c.topics[0].partitions() {
 					c.append(p, 10)
 				}

@@ -25,7 +25,7 @@ type backlog struct {
 	Partitions, Spare int // Partitions have a backlog; Spare partitions start empty
 	Brokers           int
 	Batches           int   // in each partition
-	Sizes             []int // batch sizes before compression; each batch draws one
+	Sizes             []int // batch sizes before compression; each batch gets one of them at random
 	Message           int   // the size of a value, unless its batch is smaller
 	Growth            int   // the zstd compression ratio, or 0 for no compression
 	WholeBatches      bool  // unlike Kafka, the brokers do not truncate the last batch
@@ -46,7 +46,7 @@ type backlogTopic struct {
 	encoded map[int]encodedBatch // by size
 	random  *rand.Rand
 
-	handled, beforeLastStart int // messages handled so far, and before the last partition got its first call
+	handled, beforeLastStart int // how many messages have been handled so far, and how many by the time that every partition had had a handler call
 }
 
 // partitions returns the fixture's numbers for the topic's partitions.
@@ -251,7 +251,8 @@ func (c *backlogFixture) handle(ctx context.Context, messages ...*marshal.Messag
 	return nil
 }
 
-// expectRedelivery marks the messages of a partition of t as unhandled, after a seek to its start.
+// expectRedelivery marks the messages of a partition of the topic "t" as unhandled, after a seek to the
+// partition's start.
 func (c *backlogFixture) expectRedelivery(partition int32) {
 	c.statsMu.Lock()
 	defer c.statsMu.Unlock()

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// mixture is a plan of TestRandomBacklogs that has several topics with different behaviour.
+// mixture is a random scenario of TestRandomBacklogs that has several topics with different behaviour.
 type mixture struct {
 	Topics []topicPlan // the first one also defines the brokers and the network
 	Way    readMode
@@ -81,9 +81,9 @@ func newMixture(seed uint64) mixture {
 	return m
 }
 
-// newLinkMixture draws a mixture whose bottleneck is the network link. Its first topic is a backlog
-// with quick calls that needs many requests. Meanwhile, the spare partitions of any topic get live
-// batches.
+// newLinkMixture generates a random scenario whose bottleneck is the network link. Its first topic has
+// a backlog that needs many fetch requests, and its handler calls are quick. Meanwhile, new batches
+// arrive in partitions that started empty, in any topic.
 func newLinkMixture(seed uint64) mixture {
 	r := rand.New(rand.NewPCG(seed, 87))
 	m := mixture{Way: pick(r, runByKey, runByKey, runByPartition, readClaims, readChannel), MaxBytes: logUniform(r, 100*kB, 2*mB), Postpone: oneIn(r, 2)}
@@ -142,9 +142,10 @@ func (m mixture) leavesRoomForBatches() bool {
 	return kept+largest <= m.Memory*3/4
 }
 
-// checkLink runs a mixture whose bottleneck is the network link. A live batch of a blocked topic may
-// wait for a few rounds of requests, and for its topic's share of the bandwidth. It must not wait for a
-// backlog.
+// checkLink runs a scenario whose bottleneck is the network link. It checks the delay of new batches in
+// the healthy partitions of a topic whose other partitions are blocked. Such a batch may wait for a few
+// rounds of fetch requests, and for its topic's share of the bandwidth. It must not wait until a
+// backlog has been read.
 func (m mixture) checkLink(t *testing.T) {
 	defer func() {
 		if t.Failed() {
@@ -156,8 +157,8 @@ func (m mixture) checkLink(t *testing.T) {
 	round := m.transfer(min(2*m.Topics[0].Brokers*m.MaxBytes, m.Memory)) + 2*m.Topics[0].Distance.roundTrip
 	for i, p := range m.Topics {
 		if p.State == blocked && m.hasRoom(p) && m.leavesRoomForBatches() {
-			// All of a partition's live batches may arrive before it is fetched. Its request asks for
-			// as much as one of the topic's backlog batches.
+			// All of a partition's new batches may arrive before the partition is fetched. The fetch
+			// then asks for as many bytes as one batch of the topic's backlog has.
 			bytes := p.Spare * max(liveBatches*p.SpareBatch, p.Sizes[0]) / max(p.Growth, 1)
 			own := m.transfer(len(m.Topics)*bytes) + time.Duration(liveBatches*(p.SpareBatch/p.Message+1))*p.Call
 			pileUp := liveBatches * max(round-m.liveInterval(), 0) // a request may fetch only one live batch
@@ -198,9 +199,10 @@ func (m mixture) finishes(p topicPlan) bool {
 	return (p.State == lagging || p.State == live) && m.hasRoom(p)
 }
 
-// needsLessThanItsShare reports whether a topic needs less than its share of the memory. It needs a
-// batch and its messages for each busy partition. The topics share three quarters of MaxBufferedBytes.
-// In a slow live topic, all batches may be in use at once.
+// needsLessThanItsShare reports whether a topic needs less than its share of the memory. The topics
+// share three quarters of MaxBufferedBytes. For each partition that has messages, a topic needs room
+// for one batch and its decoded messages. If a topic's batches arrive one by one and its handler is
+// slow, all of them may be in memory at once.
 func (m mixture) needsLessThanItsShare(p topicPlan) bool {
 	batch, busy := p.Sizes[0]*5/4+messageOverhead*(p.Sizes[0]/p.Message+1), p.Partitions
 	if p.State == live {
@@ -222,8 +224,8 @@ func (m mixture) needsLessThanItsShare(p topicPlan) bool {
 	return m.finishes(p) && 2*busy*batch <= shared/len(m.Topics)
 }
 
-// check runs the mixture. Each topic that needs less than its share must be about as fast as in a
-// second run with ample memory.
+// check runs the scenario. Each topic that needs less than its share of the memory must be about as
+// fast as in a second run with ample memory.
 func (m mixture) check(t *testing.T) {
 	defer func() {
 		if t.Failed() {

@@ -16,7 +16,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// backlogPlan is what a seed of TestRandomBacklogs draws.
+// backlogPlan is a single-topic scenario of TestRandomBacklogs, generated from a random seed.
 type backlogPlan struct {
 	backlog
 	Way      readMode
@@ -95,11 +95,12 @@ func (p backlogPlan) serialFetches() int {
 	return p.Partitions*p.Batches/min(each, p.Partitions*max(min(each/p.Partitions, mB/p.Sizes[0]), 1)) + 1
 }
 
-// TestRandomBacklogs draws one to four topics, a network, an application and MaxBufferedBytes, each
-// over several orders of magnitude. It checks the bytes downloaded, the memory, the time, and that no
-// partition starves. With a single topic, it also draws an election, a pause, a seek and a handover. A
-// plan with several topics is a mixture (backlog_mixture_test.go). Every third seed is a mixture whose
-// bottleneck is the network link.
+// TestRandomBacklogs generates scenarios with one to four topics, a network, an application and
+// MaxBufferedBytes. Their sizes and speeds vary over several orders of magnitude. It checks the bytes
+// downloaded, the memory, the time, and that no partition starves. A scenario with a single topic may
+// also have a leader election, a pause, a seek and a handover. Those with several topics are in
+// backlog_mixture_test.go. Every third seed has several topics and a network link that is the
+// bottleneck.
 func TestRandomBacklogs(t *testing.T) {
 	for i := range seedsToRun() {
 		seed := *firstSeed + i
@@ -210,7 +211,7 @@ func (p backlogPlan) run(t *testing.T, c *backlogFixture) {
 		assert.Less(t, took, wait, "a live message")
 	}
 
-	// After each event, the worker fetches again what it had in memory.
+	// After an election, a pause, a seek or a handover, the worker fetches again what it had in memory.
 	repeats, partition := 0, int32(c.random.IntN(p.Partitions))
 	var pauses time.Duration
 	if p.Election {

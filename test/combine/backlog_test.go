@@ -175,7 +175,7 @@ func TestFetchSizeGrowsWhenItLimitsThroughput(t *testing.T) {
 	}
 }
 
-// The sizes are scaled to a tenth, from a link of 10 MB/s, the default limits, and batches of 950 and 500 KB.
+// The test models a link of 10 MB/s, the default limits, and batches of 950 and 500 KB, all scaled down to a tenth.
 func TestASaturatedLinkDoesNotMakePartitionsLookStuck(t *testing.T) {
 	narrow := distance{roundTrip: 30 * ms, bandwidth: mB}
 	cases := map[string]backlog{
@@ -189,7 +189,7 @@ func TestASaturatedLinkDoesNotMakePartitionsLookStuck(t *testing.T) {
 			withBacklog(t, b, func(t *testing.T, c *backlogFixture) {
 				c.co = marshal.ConsumerOptions{MaxBufferedBytes: smallMemory.MaxBufferedBytes, MaxBytes: 800 << 10, LagInterval: time.Second}
 				w := c.join("a")
-				for range 60 { // the end offsets become newer than those in the responses in flight
+				for range 60 { // keep appending, so that the fetch responses in flight report outdated end offsets
 					for p := range int32(b.Partitions) {
 						c.append(p, 100)
 					}
@@ -204,8 +204,8 @@ func TestASaturatedLinkDoesNotMakePartitionsLookStuck(t *testing.T) {
 	}
 }
 
-// A live partition shares the long poll whose response takes 20 s. Meanwhile, the other connection gets
-// many small responses.
+// A caught-up partition is in the same fetch request as a large batch, so its new message waits for a
+// response that takes 20 s. Meanwhile, the worker's other connection gets many small responses.
 func TestASlowFetchResponseAmongQuickOnesDoesNotLookStuck(t *testing.T) {
 	large := backlog{Partitions: 1, Spare: 1, Sizes: []int{2 * mB}, Message: mB, Distance: distance{roundTrip: ms, bandwidth: 100 * kB, gradual: true}}
 	small := backlog{Partitions: 1, Batches: 60, Sizes: []int{5 * kB}, Message: 5 * kB}
@@ -267,8 +267,8 @@ func TestALargeMinBytesDoesNotSlowABacklog(t *testing.T) {
 		})
 	}
 	t.Logf("%v without MinBytes and %v with it", took[0], took[1])
-	// Either time varies by two round trips, depending on the order of the first requests. A single
-	// wait for MaxWait would cost fifty.
+	// Both measured times vary by two round trips, depending on the order of the first requests. If
+	// even one fetch waited for MaxWait, that would cost as much as fifty round trips.
 	assert.Less(t, took[1], took[0]+3*b.Distance.roundTrip)
 }
 

@@ -152,8 +152,8 @@ func TestABlockedKeyStopsTheOthersOnlyWhenTheCheckpointIsFull(t *testing.T) {
 	})
 }
 
-// The messages of one key finish in order, so a long run of them takes little room in the checkpoint.
-func TestALongRunOfABlockedKeyDoesNotStopTheOthers(t *testing.T) {
+// The messages of one key finish in order, so many consecutive ones take little room in the ExactlyOnce checkpoint.
+func TestManyConsecutiveMessagesOfABlockedKeyDoNotStopOtherKeys(t *testing.T) {
 	withRunAndRunBatch(t, 1, func(t *testing.T, s *fixture) {
 		const run, others = 40_000, 1000
 		s.co = marshal.ConsumerOptions{ExactlyOnce: true, MaxInFlight: 50_000, MaxBufferedBytes: 256 << 20}

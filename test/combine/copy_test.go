@@ -227,7 +227,7 @@ func TestTransactionsSurviveABrokerThatRefusesConcurrentProduces(t *testing.T) {
 }
 
 // With a single key, each message waits for the previous one's write. The manual states the resulting rates.
-func TestThroughputWhenEachWriteIsAwaitedMatchesTheManual(t *testing.T) {
+func TestThroughputOfWritesOneAtATimeMatchesTheManual(t *testing.T) {
 	for _, wait := range []struct {
 		way       writeMode
 		strict    bool

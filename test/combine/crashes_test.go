@@ -15,9 +15,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// crashUntilDeadLetter starts one process after another, until there is a dead letter. Each call takes
-// the given time, and a call with the offset poison kills its process. It returns the committed offset
-// at each crash.
+// crashUntilDeadLetter starts one process after another, until there is a dead letter. Each handler
+// call takes the given time, and the message at the given offset kills the process that handles it. It
+// returns the committed offset at each crash.
 func (s *fixture) crashUntilDeadLetter(poison int64, call time.Duration) (crashedAt []int64) {
 	return s.crashUntilDeadLetterWith(poison, func(ctx context.Context) error { return sleep(ctx, call) })
 }

@@ -166,7 +166,8 @@ func (s *deadLetterFixture) hold(offsets ...int64) {
 	require.Equal(s.t, len(offsets), r.Recorded)
 }
 
-// release lets the held replays succeed, and gives the worker the time to report that.
+// release unblocks the handler calls of the replays that the method hold has started. It then gives the
+// worker time to report their success.
 func (s *deadLetterFixture) release() {
 	s.mu.Lock()
 	for _, released := range s.held {
@@ -177,7 +178,8 @@ func (s *deadLetterFixture) release() {
 	time.Sleep(time.Second)
 }
 
-// continueHeld calls Replay again for held dead letters, and releases all held replays while Replay waits.
+// continueHeld calls Replay again for dead letters whose earlier replay is still blocked in the
+// handler. While Replay waits, it unblocks all such handler calls.
 func (s *deadLetterFixture) continueHeld(offsets ...int64) {
 	s.t.Helper()
 	released := make(chan struct{})

@@ -30,7 +30,7 @@ func (s *fixture) perMessage(f func(*marshal.Message) error) func(context.Contex
 
 // A bulk API throttles the creation of a document for a while, so it answers the following update with
 // "not found". The update must wait for the creation and then succeed, without becoming a dead letter.
-func TestAFailureCausedByAnEarlierOneOfItsKeyMakesNoDeadLetter(t *testing.T) {
+func TestFailureCausedByAnEarlierMessageOfTheSameKeyMakesNoDeadLetter(t *testing.T) {
 	for _, attempts := range []int{1, 3} {
 		t.Run(fmt.Sprint(attempts, " attempts"), func(t *testing.T) {
 			withRunAndRunBatch(t, 1, func(t *testing.T, s *fixture) {

@@ -145,9 +145,9 @@ func (r *relay) fill(d *downloads, h header, frame []byte, response *kmsg.FetchR
 	return frame, reads
 }
 
-// read returns the records that Kafka would send for p. They end at limit, in the middle of a batch if
-// necessary. If the first batch exceeds limit, it is sent only if it is the first of the whole
-// response.
+// read returns the records that Kafka would send for a partition. They end after limit bytes, in the
+// middle of a batch if necessary. If the partition's first batch exceeds limit, it is sent only if the
+// response has no other batch yet.
 func (d *downloads) read(log []storedBatch, p *kmsg.FetchResponseTopicPartition, offset int64, limit int, first bool) []byte {
 	at, found := slices.BinarySearchFunc(log, offset, func(b storedBatch, offset int64) int { return cmp.Compare(b.offset, offset) })
 	if !found {

@@ -221,7 +221,8 @@ func TestNextOwnerCorrectsASeekThatArrivesAfterItsTopicWasRecreated(t *testing.T
 	}
 }
 
-// Kafka has no offset to fall back on, and StartOffset must not be applied a second time.
+// A Seek takes effect after its topic has been re-created, so its offset is invalid. Kafka has no
+// committed offset to fall back on, and StartOffset must not be applied a second time.
 func TestALateSeekSkipsNothingWhateverTheStartOffset(t *testing.T) {
 	for name, offset := range map[string]func() marshal.StartOffset{
 		"StartLatest": func() marshal.StartOffset { return marshal.StartLatest },
@@ -328,8 +329,9 @@ func TestALateSeekWithAStaleTopicIDDoesNotChangeKafkasCommittedOffset(t *testing
 	})
 }
 
-// The late Seek overwrites Kafka's offset, as a Seek by an older release does. No trace of the valid
-// Seek is left, so the checkpoint must not be used.
+// A delayed Seek of the deleted topic overwrites Kafka's committed offset, as a Seek by an older
+// release does. That erases all trace of a valid Seek of the new topic, so the next owner must not use
+// the ExactlyOnce checkpoint.
 func TestALateSeekThatOverwritesKafkasOffsetSkipsNothing(t *testing.T) {
 	withLateSeek(t, 1, func(t *testing.T, l *lateSeekFixture) {
 		l.co.ExactlyOnce = true
@@ -430,7 +432,9 @@ func TestNoOutputRepeatsIfAnOwnerStartsAndStopsJustBeforeALateSeek(t *testing.T)
 	})
 }
 
-// The owner knows of a valid Seek, so its commit must keep the next owner from using the checkpoint.
+// The owner knows of a valid Seek of the new topic, besides the delayed Seek of the deleted one. The
+// offset that it commits to Kafka must keep the next owner from using the ExactlyOnce checkpoint, which
+// would undo the valid Seek.
 func TestAValidSeekSurvivesALateSeekEvenIfTheOwnerThenDies(t *testing.T) {
 	withBriefOwner(t, 2, func(l *lateSeekFixture, a *process, returned <-chan struct{}) {
 		other, err := joinGroup(&link{k: l.k}, "other", "other", l.fixture)

@@ -37,7 +37,7 @@ func (l *lifetime) command() {
 		l.resume(g)
 	case kind == eventPause:
 		l.pause(g)
-	case kind == eventSkip && !g.external: // adopting an externally set offset cancels skips
+	case kind == eventSkip && !g.external: // if a tool has set Kafka's offset, the group would cancel the skip when it adopts that offset
 		l.skip(g)
 	case kind == eventSeek && !l.active.crashed: // a dead owner would not update Kafka's offset
 		l.seek(g, max(target, l.expired))

@@ -10,13 +10,14 @@ type layout struct {
 	Brokers [2]int // the number of brokers in cluster A, and in cluster B
 	Names   int    // the number of aliases in the bootstrap list; 0 if it lists A's brokers
 
-	// TakeOver says that a move also points the brokers' own names to the other cluster.
+	// TakeOver says that a failover also points the old brokers' host names to the other cluster.
 	TakeOver bool
 
-	places *rand.Rand // draws the leaders, and the broker that each name points to
+	places *rand.Rand // chooses the partition leaders, and the broker that each host name points to
 }
 
-// newLayout draws several brokers only for a plan with moves, because they cost more CPU time.
+// newLayout chooses a random layout. Clusters get several brokers only if the group fails over between
+// them, because more brokers cost more CPU time.
 func newLayout(r *rand.Rand, moves bool) layout {
 	if !moves {
 		return layout{Brokers: [2]int{1, 1}, Names: 1, places: r}
@@ -42,8 +43,8 @@ func (l *lifetime) placeLeaders(s *site) {
 	}
 }
 
-// moveNames points each name to a random broker of the cluster to. That cluster's own names point to
-// their own brokers.
+// moveNames points each host name that the clients know to a random broker of the destination cluster.
+// That cluster's own host names point to their own brokers.
 func (l *lifetime) moveNames(to, from *site) {
 	names := l.bootstrap()
 	if l.TakeOver {

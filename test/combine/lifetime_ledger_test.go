@@ -25,7 +25,7 @@ type entry struct {
 	status      status
 	by          *lifetimeWorker // the worker that finished it last
 	at          time.Time       // when that worker finished it
-	round       int             // increases whenever ExactlyOnce may repeat its result
+	round       int             // increases whenever the message's output or dead letter may be written again despite ExactlyOnce
 	needsResult bool            // its output or dead letter must be in Kafka
 }
 
@@ -60,7 +60,7 @@ func (g *ledger) allowRepeats(from int) {
 	}
 }
 
-// allowNewResults lets ExactlyOnce repeat the result of each message that may be delivered.
+// allowNewResults allows each redelivered message to write its output or dead letter once more, despite ExactlyOnce.
 func (g *ledger) allowNewResults() {
 	for n := range g.entries {
 		g.entries[n].round++
@@ -121,7 +121,8 @@ func (g *ledger) resetTo(next int) {
 	g.recorded, g.external = false, true
 }
 
-// reached returns the number after the last message that the group must know as finished or passed.
+// reached returns one more than the number of the last message that is known to be finished, or that
+// the offset was moved past.
 func (g *ledger) reached() int {
 	n := len(g.entries)
 	for n > 0 && g.entries[n-1].status != statusFinished && g.entries[n-1].status != statusPassed {

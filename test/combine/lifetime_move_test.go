@@ -83,13 +83,14 @@ func (l *lifetime) mirrorOffsets(from, to *site) {
 	}
 }
 
-// applyMirroredBack accounts for an offset that was mirrored to the other cluster and back. It counts as the group's
-// own commit, so it applies only if the coordination topic has none.
+// applyMirroredBack updates the expected deliveries for an offset that was mirrored to the other
+// cluster and back. Marshal takes that offset for the group's own commit, so it uses it only if the
+// coordination topic has no offset.
 func (g *ledger) applyMirroredBack(next int) {
 	g.allowNewResults()
 	g.allowRepeats(next)
 	g.makeOptional(next)
-	if g.external { // the offset replaces a reset, which the ledger has already applied
+	if g.external { // the mirrored offset overwrites one that a tool has set, and that the expected deliveries already reflect
 		g.allowRepeats(0)
 		g.makeOptional(len(g.entries))
 	}

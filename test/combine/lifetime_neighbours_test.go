@@ -29,7 +29,7 @@ var lifetimeShard = lease.ShardOf("g")
 // neighbourPlan describes the busy workers of other groups in the group's shard.
 type neighbourPlan struct {
 	Neighbours int
-	Upgraded   bool // they write indexes, unlike releases up to 0.6.0
+	Upgraded   bool // those workers write an index of the shard, which releases up to 0.6.0 do not
 }
 
 func newNeighbourPlan(r *rand.Rand) neighbourPlan {
@@ -59,8 +59,9 @@ func (l *lifetime) sleep(d time.Duration) {
 	l.active.neighbours.Age(min(d, l.HistoryRetention), records)
 }
 
-// indexShard simulates neighbours that write indexes, which would cost too much to run for weeks. A
-// real worker reads their records, and writes the index that they would have written.
+// indexShard writes the index of the group's shard, as the workers of other groups would. Running those
+// workers for weeks would cost too much, so one real worker reads their generated records and writes
+// the index.
 func (l *lifetime) indexShard() {
 	if l.Neighbours == 0 || !l.Upgraded {
 		return

@@ -14,7 +14,7 @@ const (
 	eventResetOffset event = "reset an offset" // with Kafka's tools
 )
 
-// lifetimePlan holds the settings that a seed draws for a whole lifetime.
+// lifetimePlan holds the random settings for one simulation of weeks of a group's restarts.
 type lifetimePlan struct {
 	// The application.
 	Way                        readMode
@@ -22,8 +22,8 @@ type lifetimePlan struct {
 	StartLatest, ResetToLatest bool
 	Lease                      time.Duration
 	Call                       time.Duration
-	Linger                     time.Duration // how much longer a call takes if it runs during a move
-	HeldEvery                  int           // every nth message has heldKey; 0 for none
+	Linger                     time.Duration // how much longer a handler call takes if it runs during a failover to the other cluster
+	HeldEvery                  int           // every nth message has heldKey, a key that the application cannot finish at times; 0 for none
 	Postpone                   bool          // Run's handler postpones those messages, instead of failing
 	BadEvery                   int           // every nth message becomes a dead letter; 0 for none
 

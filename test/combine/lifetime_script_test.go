@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// runScript alternates runs and stops of the group. In the last run, no key is held and no partition is paused.
+// runScript starts and stops the group's workers again and again. In their last run, no key is blocked
+// and no partition is paused.
 func (l *lifetime) runScript(t *testing.T) {
 	l.t = t
 	l.history.Printf("the plan: %+v %+v %+v", l.lifetimePlan, l.neighbourPlan, l.layout)

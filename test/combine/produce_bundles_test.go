@@ -65,7 +65,8 @@ func TestARefusedOutputOfABusyPartitionBlocksOnlyItsKey(t *testing.T) {
 	})
 }
 
-func TestAnUnresponsiveLeaderDelaysOnlyItsKeysOfABusyPartition(t *testing.T) {
+// The input partition is busy, and the outputs of a tenth of its keys go to a leader that never responds.
+func TestAnUnresponsiveLeaderDoesNotDelayOutputsToOtherLeaders(t *testing.T) {
 	withGateway(t, 1, false, func(t *testing.T, s *fixture) {
 		k := s.k.Kfake()
 		s.admin() // creates the coordination topic

@@ -95,8 +95,9 @@ func (j *shortJob) base() *history.Log {
 	return history.NewLog(base)
 }
 
-// fillSnapshots records finished ranges for a topic that no worker reads. Six partitions take all the
-// room that the snapshots of earlier releases have for ranges, so that the ranges of t do not fit.
+// fillSnapshots records finished ranges for a topic that no worker reads. A snapshot in the format of
+// earlier releases has limited room for ranges. Six such partitions fill it, so that the ranges of the
+// topic "t" do not fit.
 func (j *shortJob) fillSnapshots(partitions int32) {
 	var seq uint64
 	write := func(rec lease.Record) int64 {
@@ -253,7 +254,7 @@ func TestSnapshotOfACrashedMemberIsWrittenByTheNextMember(t *testing.T) {
 	}
 }
 
-func TestCloseGivesUpOnASnapshotWithoutAnError(t *testing.T) {
+func TestCloseReturnsNoErrorIfWritingASnapshotTimesOut(t *testing.T) {
 	for timeout, want := range map[time.Duration]time.Duration{time.Second: 900 * ms, time.Hour: 5 * time.Second} {
 		withShortJob(t, 1, func(t *testing.T, j *shortJob) {
 			j.join().Terminate()

@@ -25,8 +25,8 @@ func (p *plan) emitPlenty(r *rand.Rand) {
 	p.Steps = 10
 }
 
-// chooseDistance puts the brokers far away, or makes them replicate slowly. It leaves out the themes whose checks
-// depend on timing.
+// chooseDistance adds network latency and slow replication to some simulated scenarios. It leaves alone
+// the kinds of scenario whose checks depend on timing.
 func (p *plan) chooseDistance(r *rand.Rand) {
 	if p.Theme == themeBusyOutputs || p.Theme == themeMixed && p.Emit && oneIn(r, 3) {
 		p.Distance = distance{roundTrip: logUniform(r, 100*time.Microsecond, 100*ms), ack: logUniform(r, 100*time.Microsecond, 400*ms)}
@@ -53,10 +53,11 @@ func (p *plan) forBufferedOutputs() time.Duration {
 // drain describes the start of a claim's drain.
 type drain struct {
 	began   time.Time
-	written int // the result of busyOutputBytes at that time
+	written int // how many bytes of outputs the workers had sent when the drain began; see busyOutputBytes
 }
 
-// busyOutputBytes returns how many bytes of outputs the workers have sent, or 0 in other themes.
+// busyOutputBytes returns how many bytes of outputs the workers have sent. It returns 0 unless the
+// scenario is one with heavy output traffic (themeBusyOutputs).
 func (s *simulation) busyOutputBytes() int {
 	if s.Theme != themeBusyOutputs {
 		return 0

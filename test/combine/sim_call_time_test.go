@@ -32,7 +32,7 @@ func drawCallTime(r *rand.Rand) time.Duration {
 	return time.Duration(float64(ms) * math.Pow(20_000, r.Float64()))
 }
 
-// chooseCallTime draws the duration of calls for half of the plans that have no theme.
+// chooseCallTime picks a random duration of handler calls for half of the general-purpose scenarios (themeMixed).
 func (p *plan) chooseCallTime(r *rand.Rand) {
 	if p.Theme != themeMixed || oneIn(r, 2) {
 		return
@@ -77,7 +77,8 @@ func (p *plan) failOneMessage(r *rand.Rand) {
 	p.Pace = max(p.MaxWork/failingOffset, 200*ms)
 }
 
-// isFailingMessage reports whether in is the message of themeFailingMessage.
+// isFailingMessage reports whether the scenario has one message that keeps failing
+// (themeFailingMessage), and this is that message.
 func (p *plan) isFailingMessage(in *input) bool {
 	return p.Theme == themeFailingMessage && in.offset == failingOffset
 }

@@ -92,14 +92,15 @@ func (p *pause) begin(d time.Duration) {
 	p.allowed = 1
 }
 
-// noteResult records that a call has returned, which allows two more calls to start.
+// noteResult records that a handler call has returned after a pause for Unavailable. That allows two
+// more calls to start: one in its place, and an additional one.
 func (p *pause) noteResult() { p.allowed += 2 }
 
 // noteWithdrawal allows one call in place of a call that has returned Postpone, but no additional one.
 func (p *pause) noteWithdrawal() { p.allowed++ }
 
-// lift allows any number of calls after the pause. A worker that is back at its old concurrency has
-// recovered, and may use a higher one at once.
+// lift removes the limit on the calls that may start after a pause for Unavailable. A worker that is
+// back at its old concurrency has recovered, and may use a higher concurrency at once.
 func (p *pause) lift() { p.allowed = math.MaxInt32 / 2 }
 
 func (p *pause) admit() bool {
@@ -117,7 +118,8 @@ func (s *simulation) exclusive(a, b *call) bool {
 	return a.worker == b.worker || !a.worker.disconnected && !b.worker.disconnected && !a.abandoned && !b.abandoned && s.drainsComplete()
 }
 
-// sharesOwner reports whether c has a message of a claim that must have the same owner as p.
+// sharesOwner reports whether the call has a message of the given partition, or of one that must have
+// the same owner because of ClaimEntireTopic or CoPartition.
 func (s *simulation) sharesOwner(c *call, p place) bool {
 	set := s.setOf(p)
 	return slices.ContainsFunc(c.parts, func(q part) bool { return slices.Contains(set, s.claimOf(q.place)) })

@@ -167,7 +167,7 @@ func (s *simulation) checkReplay(result marshal.ReplayResult, err error) {
 
 // checkNothingIsLeft checks that workers with no more work become healthy, and hold no message or output.
 func (s *simulation) checkNothingIsLeft() {
-	if s.Callback && slices.Contains(s.Events, eventReplay) { // the script has not waited for those replays to finish
+	if s.Callback && slices.Contains(s.Events, eventReplay) { // the simulation has not waited for the replays of messages that OnDeadLetter accepted
 		return
 	}
 	isIdle := func(w *worker) bool {

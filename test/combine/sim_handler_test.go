@@ -13,8 +13,8 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-// No call takes as long as Timeout, StallTimeout or the default DrainTimeout, unless its message's fate
-// is to time out.
+// No handler call takes as long as Timeout, StallTimeout or the default DrainTimeout, unless its
+// message was chosen to time out.
 const (
 	slowCall         = 1500 * ms
 	busyKeyCall      = 20 * ms
@@ -234,7 +234,8 @@ func (s *simulation) work(ctx context.Context, c *call) error {
 // count.
 func uniqueDelay(r *rand.Rand) time.Duration { return time.Duration(1 + r.Int64N(int64(ms))) }
 
-// survives kills the process if a message in the call has fateKiller. It reports whether the process is still alive.
+// survives kills the simulated process if the call has a message that was chosen to do that
+// (fateKiller). It reports whether the process is still alive.
 func (s *simulation) survives(c *call) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -305,7 +306,8 @@ func (s *simulation) finish(ctx context.Context, c *call, msgs []*marshal.Messag
 	return failed.Err()
 }
 
-// resultOf returns the handler's result for one message, according to its fate. It may also panic or call Goexit.
+// resultOf returns the handler's result for one message, according to the behaviour that was chosen for
+// that message. It may also panic or call Goexit.
 func (s *simulation) resultOf(c *call, in *input) error {
 	if err := cmp.Or(s.longPostponement(in), postponement(c, in)); err != nil {
 		s.lastProgress = time.Now()
@@ -356,7 +358,8 @@ func (s *simulation) noteWholePostponement(ctx context.Context, c *call, noted *
 	}
 }
 
-// currentFate returns what happens to a message in this call, and uses up one of its failures.
+// currentFate returns what the handler does with a message in this call. If the message is to fail a
+// set number of times, it counts one of those failures.
 func (s *simulation) currentFate(c *call, in *input) fate {
 	switch {
 	case s.down && (s.Run.MaxOutage > 0 || s.Run.MaxAttempts == 0):

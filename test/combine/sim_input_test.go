@@ -52,13 +52,13 @@ type input struct {
 
 	fate          fate
 	failuresLeft  int
-	postponesLeft int // each call uses one with probability 1/2, so some come after a failure or in a replay
+	postponesLeft int // how many more times it is postponed; a call does so with probability 1/2, so that some postponements follow a failure or happen in a replay
 
 	deleted   bool      // its topic was deleted
 	skipAsked bool      // an operator may have skipped it
 	skippedAt time.Time // when the skip was known to be in effect
 
-	copies      int // how many of its records were in refused batches that were delivered again
+	copies      int // how many of its records were in refused Produce batches that a proxy later sent again
 	calls       int
 	postponed   int // how many of those calls postponed it
 	firstCall   time.Time
@@ -128,7 +128,7 @@ func (s *simulation) addInput(p place) *input {
 	in.outputs = s.chooseOutputs(r)
 	in.fate = s.chooseFate(r, in)
 	switch in.fate {
-	case fateError, fatePanic, fateGoexit, fateTimeout: // one attempt is left for the outage, and one to succeed
+	case fateError, fatePanic, fateGoexit, fateTimeout: // fail at most MaxAttempts-2 times, which leaves one attempt for an outage and one to succeed
 		in.failuresLeft = 1 + r.IntN(cmp.Or(s.Run.MaxAttempts, 4)-2)
 	case fateRetryAfter, fateUnavailable: // these results do not count as attempts
 		in.failuresLeft = 1 + r.IntN(5)
@@ -148,7 +148,7 @@ func (s *simulation) addInput(p place) *input {
 
 func (s *simulation) chooseKey(r *rand.Rand, offset int64) []byte {
 	switch {
-	case s.BusyKey && offset%4 < 2: // finished ranges of two messages take the most bits per message
+	case s.BusyKey && offset%4 < 2: // alternating pairs of finished and unfinished messages make the encoded finished ranges largest
 		return []byte(busyKey)
 	case s.LongPostponed > 0 && offset <= int64(s.LongPostponed):
 		return nil

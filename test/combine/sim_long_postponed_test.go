@@ -18,7 +18,8 @@ var longPostponedDue = time.Date(2000, 1, 1, 0, 6, 0, 0, time.UTC)
 
 const themeReplayWhenFull = "replay in a full worker"
 
-// chooseLongPostponed adds long-postponed messages to some plans of the themes that they affect.
+// chooseLongPostponed adds messages that stay postponed for minutes. It does so for some of the
+// scenarios in which such messages make a difference.
 func (p *plan) chooseLongPostponed(r *rand.Rand) {
 	if !oneIn(r, 3) || p.Hooks == hooksWithOffset || p.MinWork > 0 {
 		return

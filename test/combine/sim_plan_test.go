@@ -19,7 +19,7 @@ type plan struct {
 	Burst         int  // the most messages that are produced at once after that
 	Keys          int  // distinct record keys
 	Padding       int  // the most bytes that are added to a value
-	TroubleOneIn  int  // one in this many messages has a fate other than good
+	TroubleOneIn  int  // one in this many messages is slow, fails or is bad
 	BusyKey       bool // half of the backlog has one key, which lags until the events end
 	Blocker       bool // the first message of each partition is throttled until the events end
 	KillerAt      int  // if not 0, the message at this offset of the first partition kills the process
@@ -257,7 +257,8 @@ const (
 	themeFullMemory    = "full memory"
 )
 
-// fillMemory makes messages and outputs exceed 4 MiB, above which workers limit the memory for large ones.
+// fillMemory makes messages and outputs add up to more than 4 MiB. Above that, workers limit the memory
+// for large messages and outputs.
 func (p *plan) fillMemory(r *rand.Rand) {
 	p.Theme = themeFullMemory
 	p.Backlog = 4
@@ -315,9 +316,9 @@ func (p *plan) dropRanges(r *rand.Rand) {
 func (p *plan) storeOffsets(r *rand.Rand) {
 	p.Theme = "stored offsets"
 	p.resumeAtStoredOffsets(r)
-	p.Killers = min(p.Killers, 1) // a second such message could rewind past the first, again and again
+	p.Killers = min(p.Killers, 1) // a second message that kills the process could cause a seek back to before the first, again and again
 	p.Events = append(p.Events, eventCrash)
-	p.without(eventSeek) // OnAssigned would undo it
+	p.without(eventSeek) // OnAssigned would undo the seek
 }
 
 func (p *plan) resumeAtStoredOffsets(r *rand.Rand) {
@@ -333,5 +334,5 @@ func (p *plan) resumeAtStoredOffsets(r *rand.Rand) {
 func (p *plan) recreateTopics() {
 	p.Theme = "re-created topics"
 	p.Events = append(p.Events, eventRecreate, eventLateSeek)
-	p.without(eventSkip, eventSeek) // their offsets could mean either topic
+	p.without(eventSkip, eventSeek) // the offset of a skip or a seek could refer to the deleted topic or to the new one
 }

@@ -52,7 +52,8 @@ func (s *simulation) copyRefusedWrites(t target) {
 	s.produce(t.place, 1+t.rng.IntN(3))
 }
 
-// deleteEarly loses the responses to EndTxn while the coordinator alone knows that a topic is re-created.
+// deleteEarly re-creates an input topic, and at first only the coordinator knows of that. Meanwhile, it
+// drops a few responses to EndTxn.
 func (s *simulation) deleteEarly(t target) {
 	s.locked(func() {
 		s.happened[eventRecreate]++

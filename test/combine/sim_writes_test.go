@@ -56,7 +56,7 @@ func (p *plan) chooseWrites(r *rand.Rand) {
 	if p.Theme == themeBusyOutputs {
 		p.Compression = sarama.CompressionNone // compression would remove the padding
 	}
-	if !p.Emit && p.Callback || p.KillerAt > 0 || p.BusyKey || p.Pace > 0 { // nothing is written, or the theme must not be disturbed
+	if !p.Emit && p.Callback || p.KillerAt > 0 || p.BusyKey || p.Pace > 0 { // nothing is written, or write faults would disturb what this scenario tests
 		return
 	}
 	p.RequestLimit = p.Theme == themeFullMemory
@@ -128,8 +128,8 @@ func (s *simulation) checkOutputOptions(record *kgo.Record, in *input, c *call) 
 	}
 }
 
-// disturbWrites causes a fault of writes at one step in four, or more often with themeBusyOutputs. The
-// fault comes before the step's messages.
+// disturbWrites injects a fault into the workers' writes at one simulation step in four, or more often
+// in a scenario with heavy output traffic. The fault begins before the step's messages are produced.
 func (s *simulation) disturbWrites(step int) {
 	r := s.rng(decideWrites, step, 0)
 	if len(s.WriteEvents) > 0 && (oneIn(r, 4) || s.Theme == themeBusyOutputs && oneIn(r, 2)) {

@@ -308,7 +308,7 @@ func TestExactlyOnceRefusesToSkipToAStoredOffsetAfterASeekCancelsCalls(t *testin
 			if assigned.Add(1) == 1 {
 				return nil
 			}
-			return sleep(ctx, time.Hour) // a delivery after the seek would clear the partition's interrupted state
+			return sleep(ctx, time.Hour) // a delivery after the seek would make the worker forget that the seek has cancelled a handler call
 		}}
 		a := o.startStuck()
 		time.Sleep(5 * time.Second) // so that no output is repeated

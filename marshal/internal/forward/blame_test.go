@@ -52,7 +52,8 @@ func TestAServiceThatRejectsEverythingMakesFewDeadLetters(t *testing.T) {
 	}
 }
 
-func TestWhySuggestsFlagsToCheckIfAllIsRejectedWithoutDeadLetterTopic(t *testing.T) {
+// The forwarder has no dead-letter topic.
+func TestWhySuggestsFlagsToCheckIfTheServiceRejectsEveryMessage(t *testing.T) {
 	simulate(t, 100, manyKeys, func(t *testing.T, s *harness) {
 		s.forward("first", s.serve(&service{behavior: refuses(http.StatusBadRequest, all)}), func(f *flags) { f.OnDeadLetter = nil })
 		time.Sleep(15 * time.Second)

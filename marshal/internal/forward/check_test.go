@@ -25,7 +25,7 @@ import (
 // dropTime is long enough for a new connection to get a request before it is closed.
 const dropTime = 2 * watchTime
 
-func TestForwarderGetsNoPartitionsIfItsDeadServiceOnlyOpensItsPort(t *testing.T) {
+func TestForwarderGetsNoPartitionsIfItsServiceListensButNeverResponds(t *testing.T) {
 	simulateFleet(t, 0, func(t *testing.T, f *fleet) {
 		f.add(f.workingService())
 		f.add(f.stoppedService())
@@ -107,7 +107,7 @@ func TestServiceThatDropsOnlyOPTIONSGetsPartitions(t *testing.T) {
 	})
 }
 
-func TestPOSTOnlyServiceGetsPartitionsOnlyIfNoOtherIsUp(t *testing.T) {
+func TestServiceThatAnswersOnlyPOSTGetsPartitionsOnlyAsALastResort(t *testing.T) {
 	simulateFleet(t, 0, func(t *testing.T, f *fleet) {
 		f.add(f.workingService())
 		f.addLate(http.MethodOptions, http.MethodTrace)

@@ -125,7 +125,7 @@ func TestANewMessageDoesNotWaitForTheRetriesOfHangingOnes(t *testing.T) {
 	})
 }
 
-func TestWithAdaptRateOffA429BlocksOnlyItsKey(t *testing.T) {
+func TestStatus429BlocksOnlyOneKeyIfRateAdaptationIsOff(t *testing.T) {
 	simulate(t, 600, manyKeys, func(t *testing.T, s *harness) {
 		to := s.serve(&service{behavior: func(seenRequest) behavior { return behavior{status: http.StatusTooManyRequests, retryAfter: "60"} }})
 		w := s.forward("first", to, func(f *flags) { f.FixedRate = true })

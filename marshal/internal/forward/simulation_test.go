@@ -216,7 +216,7 @@ func (s *simulation) deploy(p *pod) {
 
 func (s *simulation) refuse(p *pod) {
 	status := pick(s, 302, 401, 404, 422, 429, 500, 502, 503)
-	if status == http.StatusUnprocessableEntity { // each success that is still in flight makes up to 4 more rejections final
+	if status == http.StatusUnprocessableEntity { // each request in flight that succeeds lets up to 4 more rejected messages become dead letters
 		s.mayReject += 20*len(s.pods) + 4*len(s.requests(inFlight))
 	}
 	p.to.mu.Lock()

@@ -7,9 +7,9 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// travel passes one request through t, for a message with the given history, and returns the new
-// history. Travels finds the suspects: messages that may have crashed the service of an earlier owner
-// as well as this one. A partition is inherited if it came from a forwarder whose service was down.
+// travel reports one request and its outcome to a Travels, and returns the message's updated history.
+// Travels finds the messages that are suspected of crashing the service of an earlier owner as well as
+// this one. Origin.Inherited marks a partition that came from a forwarder whose service was down.
 func travel(t *Travels, o Origin, h History, outcome Outcome, now time.Duration) History {
 	v := Verdict{Action: KeyWaits, History: h}
 	if outcome == Accepted {
@@ -22,7 +22,7 @@ func travel(t *Travels, o Origin, h History, outcome Outcome, now time.Duration)
 	return t.End(o, t.Start(o, now), Result{Outcome: outcome}, v, reach, now).History
 }
 
-func TestOnlyFirstMessagesAfterAFailoverAreSuspectedOfCrashes(t *testing.T) {
+func TestMessagesAreSuspectedOfCrashesOnlySoonAfterAFailover(t *testing.T) {
 	travels, offset := NewTravels(256), int64(0)
 	breaks := func(inherited bool, token int64, now time.Duration) bool {
 		offset++

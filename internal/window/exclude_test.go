@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestWindowOmitsExcludedOffsetsAndThoseAnEarlierOwnerFinished(t *testing.T) {
+func TestWindowOmitsOffsetsFinishedBeforeDeliveryOrByAnEarlierOwner(t *testing.T) {
 	w := New(0, 10)
 	w.Inherit(Ranges{{3, 6}, {7, 8}})
 	w.Add(0)
@@ -23,7 +23,7 @@ func TestWindowOmitsExcludedOffsetsAndThoseAnEarlierOwnerFinished(t *testing.T) 
 	assert.Nil(t, w.Omitted())
 }
 
-func TestWindowRemembersAnExcludedOffsetUntilItSkipsPastIt(t *testing.T) {
+func TestWindowRemembersAnOffsetFinishedBeforeDeliveryUntilItIsPassed(t *testing.T) {
 	w := New(5, 10)
 	w.Inherit(Ranges{{8, 9}})
 	w.Exclude(5)

@@ -297,7 +297,7 @@ func TestWindowBufferGrowsAndShrinksWithUse(t *testing.T) {
 	assert.Zero(t, w.Len())
 }
 
-func TestWindowBufferIsHalvedAfter64RoundsAtMostAQuarterFull(t *testing.T) {
+func TestWindowBufferIsHalvedAfterStayingAtMostAQuarterFull64Times(t *testing.T) {
 	for name, finish := range map[string]func(w *Window, from, next int64){
 		"Done": func(w *Window, from, next int64) {
 			for o := from; o < next; o++ {

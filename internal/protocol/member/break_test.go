@@ -12,8 +12,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-// Each script reports whether the outcome that its rule forbids has happened. That must be so only when
-// the rule is switched off.
+// Each case switches off one safety rule of the protocol, and its function reports whether the outcome
+// that the rule forbids has happened. That outcome must occur only while the rule is off.
 func TestBrokenRules(t *testing.T) {
 	forbidden := map[rule.Rule]func(s *script) bool{
 		// q has been silent for most of its TTL when the coordination topic becomes unavailable. The

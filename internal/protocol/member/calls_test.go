@@ -179,7 +179,9 @@ func TestRebalanceWaitsThreeRoundTripsOnASlowLink(t *testing.T) {
 	}
 }
 
-func TestSuccessorFollowsTheAssignmentUnlessExpiredOrUnfit(t *testing.T) {
+// A member cannot take over if its lease has expired, or if it has given the partition up as one that
+// it cannot process.
+func TestHandoverFollowsTheAssignmentUnlessTheSuccessorCannotTakeOver(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want(partitionsOfT(8)))
 	var others []*proc
@@ -210,7 +212,7 @@ func TestSuccessorFollowsTheAssignmentUnlessExpiredOrUnfit(t *testing.T) {
 	assert.NotContains(t, []lease.InstanceID{first, other.id, p.id}, p.m.successor(k, false))
 }
 
-func TestStalledOrUnfitReleaseIsIgnoredIfItsEpochIsStale(t *testing.T) {
+func TestRequestToGiveUpAFailingPartitionIsIgnoredIfItsEpochIsStale(t *testing.T) {
 	for name, give := range map[string]func(p *proc, k lease.Key, epoch int64){
 		"ReleaseStalled": func(p *proc, k lease.Key, epoch int64) { p.do(p.m.ReleaseStalled(k, epoch, p.clock(false))) },
 		"ReleaseUnfit":   func(p *proc, k lease.Key, epoch int64) { p.do(p.m.ReleaseUnfit(k, epoch, p.clock(false))) },

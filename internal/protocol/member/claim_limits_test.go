@@ -99,7 +99,7 @@ func TestClaimListsEachPartitionOnceInOrder(t *testing.T) {
 	assert.Equal(t, append(want, part(11), part(12)), claims[0].Claim.Keys)
 }
 
-func TestRestartedMemberClaimsItsParkedPartitionsOnce(t *testing.T) {
+func TestRestartedMemberClaimsItsReservedPartitionsOnce(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p1", Config{Client: "c"}, Wanted{Interests: []lease.Interest{partitionsOfT(4)}, Pinned: []lease.Key{part(7)}})
 	s.pass(3 * time.Second)
@@ -112,7 +112,7 @@ func TestRestartedMemberClaimsItsParkedPartitionsOnce(t *testing.T) {
 	assert.Equal(t, []lease.Key{part(0), part(1), part(2), part(3), part(7)}, claims[0].Claim.Keys)
 }
 
-// A record of 4 KiB holds 15 keys of 273 bytes each.
+// A Claim record of 4 KiB holds 15 partitions, because each takes 273 bytes with this long topic name.
 func TestClaimSizeIncludesTheTopicName(t *testing.T) {
 	s := newScript(t)
 	name := strings.Repeat("n", 249)
@@ -125,8 +125,9 @@ func TestClaimSizeIncludesTheTopicName(t *testing.T) {
 	assert.Equal(t, []int{15, 15, 10}, sizes)
 }
 
-// Each candidate for a free partition waits one turn for each candidate ahead of it, however often it
-// reconciles meanwhile. The fifth waits four turns.
+// The members that may claim a free partition try in a fixed order, and each waits a fixed delay (a
+// turn) for every member ahead of it. Other events must not change that wait, so the fifth member waits
+// four turns.
 func TestClaimWaitsForItsTurnDespiteOtherEvents(t *testing.T) {
 	s := newScript(t)
 	var ps []*proc
@@ -171,7 +172,7 @@ func TestMaximumCountsHeldPartitionsButNotManualClaims(t *testing.T) {
 	s.pass(writeDelay + readDelay)
 	dead.crashed = true
 	p.want(Wanted{Interests: []lease.Interest{i}, Pinned: []lease.Key{part(7)}})
-	s.pass(5 * time.Second) // all turns are over, and no member has been evicted yet
+	s.pass(5 * time.Second) // every member's delay before it may claim has passed, and no member has been evicted yet
 	require.True(t, p.holds(part(7)))
 	assert.Len(t, p.keys, 4)
 	asked := map[lease.Key]bool{}

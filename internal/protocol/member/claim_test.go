@@ -64,7 +64,7 @@ func TestAssignedMemberClaimsFirstAndOthersWaitTheirTurn(t *testing.T) {
 	}
 }
 
-func TestClaimTurnIsThreeRoundTripsAndAtLeast50ms(t *testing.T) {
+func TestDelayBetweenRivalClaimsIsThreeRoundTripsAndAtLeast50ms(t *testing.T) {
 	m := memberWithPeers()
 	for _, c := range []struct{ trip, want time.Duration }{{0, 50 * ms}, {10 * ms, 50 * ms}, {17 * ms, 51 * ms}, {time.Second, 3 * time.Second}} {
 		m.own.roundTrip = c.trip
@@ -82,7 +82,7 @@ func TestTheRoundTripIsSmoothed(t *testing.T) {
 	assert.Less(t, m.own.roundTrip, 400*ms, "an outage must not distort the usual round trip")
 }
 
-func TestGreedyConsumerClaimsUpToItsMaximumAtOnce(t *testing.T) {
+func TestGreedyClaimsOptionClaimsUpToMaximumClaimsAtOnce(t *testing.T) {
 	s := newScript(t)
 	dead := s.process("dead", Config{}, want(partitionsOfT(8))) // this member is assigned partitions too
 	s.pass(writeDelay + readDelay)
@@ -113,7 +113,7 @@ func TestMemberNeverClaimsMoreThanItsMaximum(t *testing.T) {
 	s.pass(writeDelay + readDelay - 1)
 	p.lose = func(r *lease.Record) bool { return r.Kind == lease.KindHeartbeat }
 	p.silent = true
-	s.pass(500 * ms) // all turns end while p's first Claim is still in flight
+	s.pass(500 * ms) // p's delay before it may claim other members' partitions ends while its first Claim is still in flight
 	asked := func() (n int) {
 		for _, c := range p.recordsOf(lease.KindClaim) {
 			n += len(c.Claim.Keys)

@@ -85,7 +85,7 @@ func TestCoPartitionedSetSplitBySeekIsWithheldUntilComplete(t *testing.T) {
 	}
 }
 
-func TestCoPartitionedSetStaysWithItsStalledPartition(t *testing.T) {
+func TestCoPartitionedSetIsNotHandedOverWhileAStalledPartitionMustStay(t *testing.T) {
 	s, p, _ := oneSet(t, Config{})
 	p.manualDrain = true
 	p.do(p.m.ReleaseStalled(part(0), p.keys[part(0)].Epoch, p.clock(false)))
@@ -148,7 +148,7 @@ func TestCoPartitionedSetReturnsToARestartedMember(t *testing.T) {
 	assert.Empty(t, slices.Concat(q.recordsOf(lease.KindClaim), next.recordsOf(lease.KindClaim)[1:]))
 }
 
-func TestCoPartitionOptionIsRestatedAfterAnOldMembersSnapshot(t *testing.T) {
+func TestCoPartitionOptionIsWrittenAgainAfterAnOlderVersionsSnapshot(t *testing.T) {
 	s, p, _ := oneSet(t, Config{})
 	plain := s.process("plain", Config{}, Wanted{})
 	s.pass(time.Second)

@@ -139,7 +139,7 @@ func TestLeaseDeadlinePassesEarlyIfWallOrBootClockJumps(t *testing.T) {
 	assert.True(t, ok)
 }
 
-func TestBootClockEstimateBetweenTicksIsConservative(t *testing.T) {
+func TestBootClockEstimateBetweenTicksOmitsTimeSpentSuspended(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want())
 	s.pass(100 * ms)
@@ -315,7 +315,7 @@ func TestOwnRecordsAreRememberedInBoundedMemory(t *testing.T) {
 	assert.True(t, p.delivers(part(0)))
 }
 
-func TestRecordStartTimeNeverGoesBack(t *testing.T) {
+func TestCreationTimeOfAMembersRecordsNeverDecreases(t *testing.T) {
 	// This caller read its clock before another caller did, but got the lock after it.
 	s := newScript(t)
 	p := s.process("p", Config{}, want())

@@ -215,7 +215,7 @@ func TestRunningClaimsAreListedInOrder(t *testing.T) {
 	assert.Equal(t, want, m.Running())
 }
 
-func TestReservationsOfUnsubscribedPartitionsExpireOnTime(t *testing.T) {
+func TestReservationsOfPartitionsForARestartExpireOnTime(t *testing.T) {
 	m, _, _ := settledMember(t, 2)
 	m.applyJoinSilently(instance("other"))
 	m.applySilently(lease.Record{Kind: lease.KindClaim, Instance: instance("other"), Seq: 2, Claim: lease.Claim{Keys: []lease.Key{part(5)}}})
@@ -294,7 +294,7 @@ func TestPendingJoinResolvesAsAcceptedLostOrRefused(t *testing.T) {
 	}
 }
 
-func TestAcceptedTakeoverEndsTheChallenge(t *testing.T) {
+func TestFastReclaimStopsWaitingOnceItsEvictIsAccepted(t *testing.T) {
 	for seq, want := range map[uint64]challenge{4: {active: true, evict: 5}, 5: {}, 6: {active: true}} {
 		m := memberWithPeers()
 		m.challenge = challenge{active: true, evict: 5}
@@ -303,7 +303,7 @@ func TestAcceptedTakeoverEndsTheChallenge(t *testing.T) {
 	}
 }
 
-func TestTakeoverNeedsFullSilenceFromOnePeerWithOurClientID(t *testing.T) {
+func TestFastReclaimEvictsOnlyASilentSolePeerWithTheSameClientID(t *testing.T) {
 	silent := func() *Member {
 		m := memberWithPeers(&peer{ttl: 10 * time.Second})
 		m.applyJoinSilently(m.detector.peers[0].id)

@@ -9,7 +9,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestDirectiveIsWrittenOnlyWhileTheMemberReadsItsRecordsBack(t *testing.T) {
+func TestMemberPublishesReportsOnlyWhileItsRecordsAreReadBack(t *testing.T) {
 	published := func(p *proc) bool {
 		before := len(p.recordsOf(lease.KindDirective))
 		p.do(p.m.Publish(lease.Directive{}, p.clock(false)))

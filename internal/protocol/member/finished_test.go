@@ -105,7 +105,7 @@ func TestReleaseCarriesTheLatestFinishedRangesOfItsTopicID(t *testing.T) {
 	}
 }
 
-func TestLeaveThatParksPartitionsKeepsTheirFinishedRanges(t *testing.T) {
+func TestLeaveForARestartKeepsTheFinishedRanges(t *testing.T) {
 	s, p := rangesOwner(t, Config{}, 1)
 	p.manualDrain = true
 	p.reportRanges("a")

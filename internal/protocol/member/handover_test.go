@@ -146,7 +146,7 @@ func TestRebalanceWaitsForAnEligibleSuccessor(t *testing.T) {
 	assert.False(t, p.m.isEligible(q.id), "the successor must have renewed within two intervals")
 }
 
-func TestLeaveHandsOverWithoutWaitingForStabilityOrEligibility(t *testing.T) {
+func TestLeaveHandsOverAtOnceEvenToAMemberThatHasJustJoined(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want(partitionsOfT(2)))
 	s.pass(5 * time.Second)
@@ -428,7 +428,7 @@ func TestPartitionsReceivedAboveTheMaximumAreHandedOn(t *testing.T) {
 	assert.Equal(t, 3, p.numRunning())
 }
 
-func TestUnfitReleaseBackoffDoublesFromASecondToAMinute(t *testing.T) {
+func TestBackoffBeforeReclaimingAStalledPartitionDoublesUpToAMinute(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	// giveUp hands the partition to a new member that leaves at once, so only p can claim it.
@@ -466,13 +466,13 @@ func TestUnfitReleaseBackoffDoublesFromASecondToAMinute(t *testing.T) {
 	assert.Equal(t, 1, p.numRunning())
 }
 
-func TestReleaseStalledNeedsAnEligibleSuccessorWithoutAnUnfitMark(t *testing.T) {
+func TestStalledPartitionMovesOnlyToAnEligibleMemberThatHasNotGivenItUp(t *testing.T) {
 	join := func(s *script, name string, i lease.Interest) *proc {
 		p := s.process(name, Config{}, want(i))
 		s.pass(5 * time.Second)
 		return p
 	}
-	givenUpBefore := func(s *script) *proc { // q releases the partition to p as unfit
+	givenUpBefore := func(s *script) *proc { // q gives the partition up as stalled, and hands it to p
 		q := join(s, "q", partitionsOfT(2))
 		p := join(s, "p", partitionsOfT(2))
 		q.do(q.m.ReleaseStalled(part(0), q.keys[part(0)].Epoch, q.clock(false)))
@@ -623,7 +623,7 @@ func TestLeaveNamesOneTopicIDAndOmitsOffsetsOfTheOther(t *testing.T) {
 	}
 }
 
-func TestReleaseUnfitFreesWithoutSuccessorAndClaimsAgainLater(t *testing.T) {
+func TestPartitionGivenUpWithoutASuccessorIsClaimedAgainAfterABackoff(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.until(time.Second, "p to deliver the partition", func() bool { return p.delivers(part(0)) })

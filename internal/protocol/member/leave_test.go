@@ -10,7 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestALeaveDrainsAndHandsOverFirst(t *testing.T) {
+func TestMemberDrainsAndHandsOverBeforeWritingItsLeave(t *testing.T) {
 	s := newScript(t)
 	p, q := balancedPair(s)
 	p.manualDrain = true
@@ -76,7 +76,7 @@ func TestAbandonWritesALeaveAtOnceWithTheKnownOffsets(t *testing.T) {
 	assert.True(t, p.did(Finish, k))
 }
 
-func TestLeaveWithKeepParksPartitionsWithTheirOffsets(t *testing.T) {
+func TestLeaveForARestartReservesPartitionsWithTheirOffsets(t *testing.T) {
 	s := newScript(t)
 	p, q := balancedPair(s)
 	k := firstRunning(p)
@@ -132,7 +132,8 @@ func TestALeaveThatIsTooLargeIsPrecededByReleases(t *testing.T) {
 	for k := range q.keys {
 		require.EqualValues(t, 5, q.done[k])
 	}
-	// A Leave with keep is preceded by heartbeats instead, because its partitions must stay parked.
+	// If the member leaves for a restart, its partitions must stay reserved for it. Heartbeats, and not
+	// Releases, then carry the offsets that do not fit in the Leave.
 	for k := range q.keys {
 		q.commit(k, 6)
 	}

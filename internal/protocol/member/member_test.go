@@ -65,7 +65,7 @@ func TestOverdueReadBackEndsWhenThatRecordOrALaterOneIsRead(t *testing.T) {
 	}
 }
 
-func TestFirstRecordUnreadHalfATTLAfterItsAckIsReportedOverdue(t *testing.T) {
+func TestRecordNotReadBackHalfATTLAfterItsAckIsReportedOverdue(t *testing.T) {
 	m := memberWithPeers()
 	m.own.sent = []sentRecord{{seq: 3, acked: -1}, {seq: 4, acked: m.now - 5*time.Second + 1}, {seq: 5, acked: m.now - 5*time.Second}, {seq: 6, acked: m.now - 6*time.Second}}
 	m.checkReadBack()
@@ -241,8 +241,9 @@ func TestInstanceMissingFromTheWorldStateIsNotAddedAsAPeer(t *testing.T) {
 	assert.Empty(t, m.detector.peers)
 }
 
-// A Join with the same client ID does not challenge a member that is still joining.
-func TestJoiningMemberDoesNotRespondToAChallenge(t *testing.T) {
+// A member that has joined heartbeats at once if another instance joins with its client ID, to show
+// that it is alive. A member that is still joining does not.
+func TestJoiningMemberDoesNotHeartbeatWhenItsClientIDJoinsAgain(t *testing.T) {
 	m := memberWithPeers()
 	m.stage = joining
 	m.challenge = challenge{active: true, target: instance("a")}
@@ -255,7 +256,7 @@ func TestJoiningMemberDoesNotRespondToAChallenge(t *testing.T) {
 	assert.Equal(t, []Notice{{Kind: ClientInUse, Other: instance("b")}}, m.out.Notices, "only b is known to be running; nothing is known about the earlier instance")
 }
 
-func TestParkedPartitionsAreClaimedOnlyOnceTheLatestJoinIsReadBack(t *testing.T) {
+func TestReservedPartitionsAreClaimedOnlyOnceTheLatestJoinIsReadBack(t *testing.T) {
 	s := newScript(t)
 	old := s.process("old", Config{Client: "c"}, want(partitionsOfT(3)))
 	s.pass(3 * time.Second)
@@ -305,7 +306,7 @@ func TestCanonicalEncodingShowsClockDriftOnlyForRecentTimes(t *testing.T) {
 
 // A candidate may claim a free partition once each candidate ahead of it has had its turn, no matter
 // when it first checks.
-func TestClaimTurnBeginsAfterAllEarlierTurns(t *testing.T) {
+func TestMemberMayClaimOnceEachMemberAheadHasHadItsTurn(t *testing.T) {
 	k := part(0)
 	for round := range 12 {
 		shared := emptyShared()

@@ -69,7 +69,7 @@ func disagreement(t *testing.T) (*script, *proc, *contrarian) {
 	return s, p, newContrarian(s, p, lease.WireVersion, partitionsOfT(2))
 }
 
-func TestPassedBackPartitionWaitsLongerEachTime(t *testing.T) {
+func TestHandoverWaitsLongerEachTimeThePartitionIsHandedBack(t *testing.T) {
 	_, p, q := disagreement(t)
 	delivering := q.run(20*time.Minute, part(1))
 	assert.Greater(t, delivering, 0.99, "the partition should be delivered while it waits")
@@ -91,7 +91,7 @@ func TestPassedBackPartitionWaitsLongerEachTime(t *testing.T) {
 	}}, p.m.PassedBack())
 }
 
-func TestPassedBackWholeTopicWaits(t *testing.T) {
+func TestHandoverOfAWholeTopicWaitsAfterTheTopicIsHandedBack(t *testing.T) {
 	s, whole, other := newScript(t), partitionsOfT(2), partitionsOfT(1)
 	other.Topics[0].Topic = "a"
 	whole.Topics, whole.Whole = append(other.Topics, whole.Topics...), true
@@ -104,7 +104,7 @@ func TestPassedBackWholeTopicWaits(t *testing.T) {
 	assert.Zero(t, p.m.PassedBack()[0].Key.Partition)
 }
 
-func TestPassedBackCountResetsOnceThePartitionStaysAway(t *testing.T) {
+func TestHandoverBackoffResetsOnceTheSuccessorKeepsThePartition(t *testing.T) {
 	_, p, q := disagreement(t)
 	q.run(10*time.Second, part(1))
 	q.keeps = true
@@ -119,7 +119,7 @@ func TestPassedBackCountResetsOnceThePartitionStaysAway(t *testing.T) {
 	assert.Equal(t, 1, p.notices[0].Returns)
 }
 
-func TestPassedBackWaitDoesNotDelayOtherHandovers(t *testing.T) {
+func TestBackoffOfAHandedBackPartitionDoesNotDelayOtherHandovers(t *testing.T) {
 	for name, change := range map[string]func(s *script, p *proc){
 		"shutdown":     func(_ *script, p *proc) { p.leave(false, 0) },
 		"unsubscribed": func(_ *script, p *proc) { p.want(Wanted{}) },
@@ -146,7 +146,7 @@ func TestPassedBackWaitDoesNotDelayOtherHandovers(t *testing.T) {
 	}
 }
 
-func TestPartitionReturnedAsUnfitIsNotPassedBack(t *testing.T) {
+func TestPartitionHandedBackAsUnprocessableCausesNoHandoverBackoff(t *testing.T) {
 	_, p, q := disagreement(t)
 	q.unfit = true
 	q.run(5*time.Second, part(1))
@@ -157,7 +157,7 @@ func TestPartitionReturnedAsUnfitIsNotPassedBack(t *testing.T) {
 	}
 }
 
-func TestPassedBackWaitIgnoresMembersThatJoinAndLeave(t *testing.T) {
+func TestPartitionHandedBackByALeavingMemberCausesNoHandoverBackoff(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want(partitionsOfT(2)))
 	for _, name := range []string{"q", "r", "s", "t", "u"} {
@@ -173,7 +173,7 @@ func TestPassedBackWaitIgnoresMembersThatJoinAndLeave(t *testing.T) {
 
 // A co-partitioned set cannot be read while its first partition (the lead) is free. The member
 // therefore claims the lead instead of only waiting.
-func TestPassedBackIncompleteSetIsCompletedAndDelivered(t *testing.T) {
+func TestOwnerOfAHandedBackPartitionClaimsTheRestOfItsCoPartitionedSet(t *testing.T) {
 	in, lead := partitionsOfT(2), lease.Key{Topic: "a", Partition: 1}
 	in.Topics, in.Options = append(in.Topics, lease.TopicInterest{Topic: "a", Partitions: 2}), lease.CoPartition
 	s := newScript(t)
@@ -193,7 +193,7 @@ func TestPassedBackIncompleteSetIsCompletedAndDelivered(t *testing.T) {
 	assert.Len(t, q.gotAt, 1)
 }
 
-func TestPassedBackPartOfASplitSetWaitsOnlyOneInterval(t *testing.T) {
+func TestHandedBackPartOfACoPartitionedSetMovesAgainAfterOneInterval(t *testing.T) {
 	in, lead := partitionsOfT(2), lease.Key{Topic: "a", Partition: 1}
 	in.Topics, in.Options = append(in.Topics, lease.TopicInterest{Topic: "a", Partitions: 2}), lease.CoPartition
 	s := newScript(t)

@@ -97,7 +97,7 @@ func TestCoordinationTopicOutageEvictsNoMember(t *testing.T) {
 	}
 }
 
-func TestWatcherHeartbeatsExactlyWhenAPeersTTLEnds(t *testing.T) {
+func TestMemberHeartbeatsExactlyWhenASilentPeersTTLEnds(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	q := s.process("q", Config{}, want(partitionsOfT(1)))
@@ -113,7 +113,7 @@ func TestWatcherHeartbeatsExactlyWhenAPeersTTLEnds(t *testing.T) {
 	assert.Equal(t, last, p.recordsOf(lease.KindEvict)[0].Evict.Targets[0].Renewed, "the Evict should name the peer's last renewal")
 }
 
-func TestOnlyTheFirstTwoWatchersHeartbeatWhenAPeersTTLEnds(t *testing.T) {
+func TestOnlyTwoMembersHeartbeatWhenASilentPeersTTLEnds(t *testing.T) {
 	s := newScript(t)
 	var ps []*proc
 	for _, n := range []string{"p1", "p2", "p3"} {
@@ -143,7 +143,7 @@ func lastRecordIndex(log []lease.Record, id lease.InstanceID) int {
 	return -1
 }
 
-func TestEvictTurnsFollowTheRendezvousOrder(t *testing.T) {
+func TestMembersTryToEvictAPeerInRendezvousHashOrder(t *testing.T) {
 	s := newScript(t)
 	var ps []*proc
 	for _, n := range []string{"p1", "p2", "p3", "p4"} {
@@ -272,7 +272,7 @@ func TestLostEvictIsRetriedOnlyIfStillDue(t *testing.T) {
 	assert.Equal(t, lease.Ended, p.log.World().Instance(q.id).Status)
 }
 
-func TestParkedInstanceIsEvictedAfterItsGracePeriod(t *testing.T) {
+func TestMemberThatLeftForARestartIsEvictedAfterItsGracePeriod(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want(partitionsOfT(2)))
 	q := s.process("q", Config{}, want(partitionsOfT(2)))
@@ -286,7 +286,7 @@ func TestParkedInstanceIsEvictedAfterItsGracePeriod(t *testing.T) {
 	assert.Greater(t, s.now-parked, time.Minute)
 }
 
-func TestHeartbeatIntervalFitsOwnAndWatchedTTLs(t *testing.T) {
+func TestHeartbeatIntervalIsAtMostAFifthOfOwnAndMonitoredPeersTTLs(t *testing.T) {
 	const sec = time.Second
 	for _, c := range []struct {
 		name  string

@@ -19,10 +19,10 @@ func (p *proc) progress() lease.Progress {
 	return recorded
 }
 
-func TestPlaceholdersMakeTheWorldStateAcceptAReplacedTopicID(t *testing.T) {
+func TestWorldStateAcceptsAReplacedTopicIDAgainAfterDummyIDsAreReported(t *testing.T) {
 	s, p := rangesOwner(t, Config{}, 1)
 	live, epoch := lease.TopicID{1}, p.keys[part(0)].Epoch
-	for _, id := range []lease.TopicID{live, {2}, live, {3}, live} { // in the second round, the world state still remembers the earlier placeholders
+	for _, id := range []lease.TopicID{live, {2}, live, {3}, live} { // when the live ID returns the second time, the world state still remembers the earlier dummy IDs (placeholders)
 		written := 0
 		for ; rules.Rejects(p.progress(), id) && written <= lease.MaxReplaced; written++ {
 			before := len(p.written)

@@ -81,7 +81,7 @@ func TestEventsAboutOtherInstancesDoNotChangeTheMember(t *testing.T) {
 	}
 }
 
-func TestValidBaseEndsTheMemberAndSkipsTheRestOfTheBatch(t *testing.T) {
+func TestResetOfTheGroupsHistoryEndsTheMemberAndSkipsLaterEvents(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)
@@ -96,7 +96,7 @@ func TestValidBaseEndsTheMemberAndSkipsTheRestOfTheBatch(t *testing.T) {
 	assert.Equal(t, []Notice{{Kind: Rejoining, Other: instance("o")}}, out.Notices)
 }
 
-func TestBaseMakesAJoiningMemberForgetItsPeers(t *testing.T) {
+func TestResetOfTheGroupsHistoryMakesAJoiningMemberForgetItsPeers(t *testing.T) {
 	s := newScript(t)
 	s.process("q", Config{}, want(partitionsOfT(1)))
 	s.pass(3 * time.Second)

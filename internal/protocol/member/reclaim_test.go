@@ -40,7 +40,7 @@ func TestFastReclaimTakesOverAfterOneSecondOfSilence(t *testing.T) {
 	assert.False(t, p.has(ClientInUse))
 }
 
-func TestChallengedInstanceHeartbeatsAtOnceAndBothStay(t *testing.T) {
+func TestRunningMemberSurvivesAFastReclaimOfItsClientID(t *testing.T) {
 	s := newScript(t)
 	old := s.process("old", Config{Client: "c"}, want(partitionsOfT(4)))
 	s.pass(3 * time.Second)
@@ -57,7 +57,7 @@ func TestChallengedInstanceHeartbeatsAtOnceAndBothStay(t *testing.T) {
 	assert.Equal(t, 2, p.numRunning())
 }
 
-func TestNoChallengeIfSeveralInstancesHaveTheClientID(t *testing.T) {
+func TestFastReclaimEvictsNoMemberIfSeveralHaveTheClientID(t *testing.T) {
 	s := newScript(t)
 	a := s.process("a", Config{Client: "c"}, want())
 	b := s.process("b", Config{Client: "c"}, want())
@@ -90,7 +90,7 @@ func TestClientInUseIsNotReportedForCrashedInstances(t *testing.T) {
 	s.until(time.Second, "q to notice that p is running", func() bool { return q.has(ClientInUse) })
 }
 
-func TestClientIDChallengeDependsOnWhoIsAliveWhenTheJoinIsApplied(t *testing.T) {
+func TestClientIDConflictIsJudgedAsOfTheJoinAndNotOfLaterRecords(t *testing.T) {
 	s := newScript(t)
 	a := s.process("a", Config{Client: "c"}, want())
 	s.pass(3 * time.Second)
@@ -103,7 +103,8 @@ func TestClientIDChallengeDependsOnWhoIsAliveWhenTheJoinIsApplied(t *testing.T) 
 	s.pass(ms)
 	require.Len(t, a.written, n+1, "the first of the two Joins should challenge a")
 
-	// The reverse case: another instance had the client ID at the Join, but has left by the end of the batch.
+	// The reverse case: a second instance has the client ID when the new one joins, but its Leave
+	// arrives in the same batch of records.
 	s = newScript(t)
 	a = s.process("a", Config{Client: "c"}, want())
 	b := s.process("b", Config{Client: "c"}, want())
@@ -119,7 +120,7 @@ func TestClientIDChallengeDependsOnWhoIsAliveWhenTheJoinIsApplied(t *testing.T) 
 	assert.Len(t, a.written, n)
 }
 
-func TestThirdInstanceWithTheClientIDCancelsTheChallenge(t *testing.T) {
+func TestThirdInstanceWithTheClientIDCancelsAFastReclaim(t *testing.T) {
 	s := newScript(t)
 	_, p := crashAndRestart(s, wantFastReclaim(partitionsOfT(4)))
 	s.pass(500 * ms)
@@ -166,7 +167,7 @@ func TestLostTakeoverIsRetriedOnlyWhileTheTargetIsSilent(t *testing.T) {
 	assert.True(t, p.has(ClientInUse))
 }
 
-func TestChallengeDoesNotCountACoordinationTopicOutage(t *testing.T) {
+func TestFastReclaimDoesNotCountACoordinationTopicOutageAsSilence(t *testing.T) {
 	s := newScript(t)
 	_, p := crashAndRestart(s, wantFastReclaim(partitionsOfT(4)))
 	s.pass(400 * ms)
@@ -206,7 +207,7 @@ func TestReclaimedPartitionsAreKeptFiveSecondsAfterSubscribing(t *testing.T) {
 	assert.Equal(t, 2, p.numRunning())
 }
 
-func TestUnsubscribedParkedPartitionsAreKeptForALaterConsumer(t *testing.T) {
+func TestRestartedMemberKeepsReservedPartitionsForALaterConsumer(t *testing.T) {
 	s := newScript(t)
 	u := lease.Interest{Topics: []lease.TopicInterest{{Topic: "u", Partitions: 2}}}
 	old := s.process("old", Config{Client: "c"}, want(partitionsOfT(2), u))
@@ -248,7 +249,7 @@ func TestReclaimedPartitionsAboveTheMaximumWaitForASuccessor(t *testing.T) {
 	assert.Equal(t, 1, p.numRunning())
 }
 
-func TestParkedPartitionsAreReclaimedWithoutAChallenge(t *testing.T) {
+func TestPartitionsReservedForARestartAreReclaimedAtOnce(t *testing.T) {
 	s := newScript(t)
 	old := s.process("old", Config{Client: "c"}, want(partitionsOfT(4)))
 	other := s.process("other", Config{}, want(partitionsOfT(4)))
@@ -270,7 +271,7 @@ func TestParkedPartitionsAreReclaimedWithoutAChallenge(t *testing.T) {
 	assert.Empty(t, p.recordsOf(lease.KindEvict))
 }
 
-func TestManualClaimTakesAParkedPartitionButNotAHeldOne(t *testing.T) {
+func TestManualClaimTakesAReservedPartitionButNotAnOwnedOne(t *testing.T) {
 	s := newScript(t)
 	old := s.process("old", Config{Client: "c"}, want(partitionsOfT(4)))
 	other := s.process("other", Config{}, want(partitionsOfT(4)))

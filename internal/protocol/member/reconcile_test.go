@@ -55,7 +55,7 @@ func TestReconcileStartsAHeldAndSubscribedPartition(t *testing.T) {
 	assert.Equal(t, 2, p.numRunning())
 }
 
-func TestPartitionIsReleasedIfNoMembersPartitionCountIncludesIt(t *testing.T) {
+func TestPartitionBeyondEveryMembersPartitionCountIsReleased(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want(partitionsOfT(2)))
 	q := s.process("q", Config{}, want(partitionsOfT(6)))
@@ -82,7 +82,7 @@ func TestDeletedWholeTopicIsReleasedAndClaimedWhenItReturns(t *testing.T) {
 	s.until(time.Second, "the topic to be claimed again", func() bool { return p.numRunning() == 1 })
 }
 
-func TestPartitionsKeptForARestartArePinnedAndUnreadForTheGracePeriod(t *testing.T) {
+func TestPartitionsKeptForARestartStayOwnedButUnreadForTheGracePeriod(t *testing.T) {
 	s := newScript(t)
 	p, q := balancedPair(s)
 	kept := p.m.Running()
@@ -179,7 +179,7 @@ func TestEvictedMemberStopsAllClaims(t *testing.T) {
 	assert.Equal(t, Output{Wake: Never}, p.m.Step(nil, p.clock(false)))
 }
 
-func TestValidBaseStopsAllClaims(t *testing.T) {
+func TestResetOfTheGroupsHistoryStopsAllClaims(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.pass(time.Second)
@@ -189,7 +189,7 @@ func TestValidBaseStopsAllClaims(t *testing.T) {
 	assert.True(t, p.did(Stop, part(0)))
 }
 
-func TestBaseBeforeTheJoinDoesNotEndTheMember(t *testing.T) {
+func TestResetOfTheGroupsHistoryBeforeTheJoinDoesNotEndTheMember(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want(partitionsOfT(1)))
 	s.append(lease.Record{Kind: lease.KindBase, Base: lease.Base{Seen: -1}})

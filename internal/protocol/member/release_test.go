@@ -148,7 +148,7 @@ func TestRebalanceWaitsForReleasesFromAnOlderAssignment(t *testing.T) {
 }
 
 // A member does not get back a partition that it released as unfit, even if the new owner releases it normally.
-func TestSuccessorIsNeverAMemberWithAnUnfitMark(t *testing.T) {
+func TestSuccessorIsNeverAMemberThatGaveThePartitionUpAsStalled(t *testing.T) {
 	s := newScript(t)
 	q := s.process("q", Config{}, want(partitionsOfT(2)))
 	s.pass(5 * time.Second)
@@ -233,7 +233,7 @@ func TestDrainedPartitionResumesIfItNoLongerHasToMove(t *testing.T) {
 	assert.Equal(t, running, m.claims.byKey[k].phase)
 }
 
-func TestReleaseWaitsForAPendingJoinUnlessItIsAnUnfitRelease(t *testing.T) {
+func TestReleaseWaitsForAPendingJoinUnlessThePartitionIsUnprocessable(t *testing.T) {
 	for _, c := range []struct {
 		name           string
 		settled, leave bool
@@ -338,7 +338,7 @@ func TestLeaveWaitsForTheRetryBackoff(t *testing.T) {
 	assert.Equal(t, Never, m.leaveDue())
 }
 
-func TestLeaveCancelsTheChallenge(t *testing.T) {
+func TestLeaveCancelsAPendingFastReclaim(t *testing.T) {
 	m, _, now := settledMember(t, 1)
 	m.challenge = challenge{active: true, target: instance("other"), since: m.now}
 	m.Leave(false, 0, now)

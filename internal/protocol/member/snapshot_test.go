@@ -19,7 +19,7 @@ func announcements(p *proc) (at []time.Duration) {
 	return at
 }
 
-func TestSnapshotIsAnnouncedInRendezvousOrderAHeartbeatApart(t *testing.T) {
+func TestMembersTakeTurnsToAnnounceASnapshotAHeartbeatApart(t *testing.T) {
 	s := newScript(t)
 	var ps []*proc
 	for _, n := range []string{"p1", "p2", "p3"} {
@@ -45,7 +45,7 @@ func TestSnapshotIsAnnouncedInRendezvousOrderAHeartbeatApart(t *testing.T) {
 	assert.Equal(t, lease.KindSnapshot, records[0].Kind)
 }
 
-func TestAJoinProposesATokenBase(t *testing.T) {
+func TestJoinProposesAFencingTokenBaseFromTheWallClock(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{LargestSeen: 5}, want())
 	assert.Equal(t, p.clock(false).Wall.Milliseconds()<<20, p.written[0].Join.TokenBase)

@@ -43,7 +43,7 @@ func TestRebalanceMovesTheNewestLeasesFirstAndFillsMembersInOrder(t *testing.T) 
 	}
 }
 
-func TestPartitionWithAnUnfitMarkIsNotMovedForBalance(t *testing.T) {
+func TestPartitionOnceGivenUpAsUnprocessableIsNotMovedForBalance(t *testing.T) {
 	g := newGroup()
 	g.join("a", "a", topics(5, "t"))
 	g.join("b", "b", topics(5, "t"))
@@ -166,9 +166,9 @@ func TestMemberAboveItsMaximumKeepsOnlyItsShareOfATopic(t *testing.T) {
 	assert.Equal(t, []Move{forced(move(key("t", 1), "a", "c")), forced(move(key("t", 2), "a", "c"))}, p.Moves())
 }
 
-// A partition with an unfit mark is in no member's share. If it must move, it goes to the member that
-// is furthest below its share and has room.
-func TestDrainingMembersPartitionsWithUnfitMarksAreSpreadEvenly(t *testing.T) {
+// A partition that a member has given up as unprocessable counts towards no member's fair share. If it
+// must move, it goes to the member that is furthest below its share and has room.
+func TestDrainingMembersUnprocessablePartitionsAreSpreadEvenly(t *testing.T) {
 	const parts = 12
 	g := newGroup()
 	for _, n := range []string{"b", "c", "d"} {
@@ -313,8 +313,8 @@ func TestOrderOfMembersReceivingPartitionsIgnoresOtherSubscriptions(t *testing.T
 	}
 }
 
-// What a member cannot take because of its maximum is divided among the others. None of it goes to a
-// greedy member, or to one that may be in a crash loop.
+// The partitions that a member cannot take because of its MaximumClaims are divided among the other
+// members. None goes to a member that sets GreedyClaims, or to one that may be in a crash loop.
 func TestPartitionsAboveAMembersMaximumAreDividedAmongTheOthers(t *testing.T) {
 	g := newGroup()
 	both := topics(6, "t", "u")

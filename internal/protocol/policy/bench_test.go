@@ -66,7 +66,7 @@ func (g *group) claimAll(members int) {
 
 // BenchmarkPlan computes assignments for groups of many sizes and shapes. It measures each group before
 // any claim, when it is balanced, after one handover, after a member has left, after one has joined,
-// and during a rolling restart in which every tenth member is parked.
+// and during a rolling restart in which every tenth member is down and has its partitions reserved.
 func BenchmarkPlan(b *testing.B) {
 	for _, s := range []shape{
 		{members: 10, topics: 10, partitions: 100}, {members: 50, topics: 100, partitions: 100},

@@ -85,9 +85,10 @@ func TestSmallestCoPartitionedSetMovesFirst(t *testing.T) {
 }
 
 // extraMovesOfScatteredSets tries many orders of a group's handovers, and returns the largest number of
-// moves beyond those of the first assignment. A subscriber of b and c has just left, so a and b have
-// become co-partitioned. Their lead topic is b, which has the most partitions, but a split set counts
-// as owned by the holder of a.
+// moves beyond those of the first assignment. In this group, the topics a and b have just become
+// co-partitioned, so partitions with the same number have different owners. The case is hard because
+// the assignment identifies such a set by its partition of b, the largest topic, but regards the holder
+// of its partition of a as the set's owner.
 func extraMovesOfScatteredSets(t *testing.T, level uint8) (extra int) {
 	for seed := range uint64(100) {
 		f, all := newFleet(t, seed, 0, nil), coPartitioned(4, "a", "b", "c")

@@ -110,7 +110,7 @@ func TestCoPartitionAssignsAndReportsTopicsWithUnequalPartitionCounts(t *testing
 	assert.Contains(t, g.plan().SetProblems()[0].Describe(""), "b has 2 and a has 1")
 }
 
-func TestCoPartitionedSetDoesNotMoveWhileOneOfItsPartitionsIsParked(t *testing.T) {
+func TestCoPartitionedSetDoesNotMoveWhilePartOfItIsReservedForARestart(t *testing.T) {
 	g := crossedSets()
 	g.leave("q", true)
 	assert.Empty(t, g.plan().Moves())

@@ -235,7 +235,7 @@ func TestBalanceByLoadSwapsPartitionsBetweenMembersAtMaximumClaims(t *testing.T)
 	})
 }
 
-func TestBalanceByLoadLeavesPinnedPausedAndUnfitPartitionsInPlace(t *testing.T) {
+func TestBalanceByLoadMovesNoManuallyClaimedPausedOrUnprocessablePartition(t *testing.T) {
 	f := newFleet(t, 0, 4, byRank(24))
 	f.settle()
 	first, second := f.workers[0], f.workers[1]

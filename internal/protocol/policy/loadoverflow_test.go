@@ -50,8 +50,8 @@ func TestBalanceByLoadAtLevel5MovesExcessPartitionToLeastLoadedMember(t *testing
 	}
 }
 
-// A greedy member lowers its maximum. The group then has more partitions to balance than it had when
-// the balancing round began.
+// A member with GreedyClaims lowers its MaximumClaims. Its excess partitions were exempt from
+// balancing, so the group now has more partitions to balance than when the balancing round began.
 func TestBalanceByLoadAddsNoMovesWhileAGreedyMemberGivesUpPartitions(t *testing.T) {
 	for seed := range rounds.Count(40, 8) {
 		f := newFleet(t, seed, 4, byRank(16))

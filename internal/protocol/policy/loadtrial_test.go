@@ -127,7 +127,8 @@ func TestSlowMemberGetsItsPartitionsBackAfterItRecovers(t *testing.T) {
 		{name: "50 times slower", members: 3, partitions: 6, slowness: 50},
 	}) {
 		// The slowdown lasts a minute, or ends some seconds after the worker has lost its work: before,
-		// during or after its first trial. A worker that keeps some work is slow for 10 minutes.
+		// during or after its first trial, in which it gets a partition to test whether it has
+		// recovered. A worker that keeps some work is slow for 10 minutes.
 		const oneMinute = -1
 		for _, seconds := range []time.Duration{oneMinute, 0, 44, 52, 64} {
 			t.Run(fmt.Sprintf("%s/%d", c.name, seconds), func(t *testing.T) {
@@ -166,7 +167,8 @@ func TestSlowMemberGetsItsPartitionsBackAfterItRecovers(t *testing.T) {
 	}
 }
 
-func TestSlowMemberTrialsBackOffWhileTheMemberStaysSlow(t *testing.T) {
+// In a trial, a member that lost its work for being slow gets a partition, to test whether it has recovered.
+func TestSlowMemberIsRetestedLessOftenWhileItStaysSlow(t *testing.T) {
 	f := busyFleet(t, 3, 6, 0)
 	w := f.workers[0]
 	f.slowUntilIdle(w)
@@ -185,10 +187,10 @@ func TestSlowMemberTrialsBackOffWhileTheMemberStaysSlow(t *testing.T) {
 	f.until(15*time.Minute, "it has its share", func() bool { return f.active(w) == 2 })
 	f.run(6 * time.Minute)
 	f.slowUntilIdle(w)
-	f.nextTrial(w, time.Minute) // the trial begins within a minute, because the recovery reset the backoff
+	f.nextTrial(w, time.Minute) // the worker gets a partition again within a minute, because its recovery reset the backoff
 }
 
-func TestSlowMemberTrialEndsEvenIfNoMessageIsFinished(t *testing.T) {
+func TestRetestOfASlowMemberEndsEvenIfNoMessageIsFinished(t *testing.T) {
 	f := busyFleet(t, 3, 6, 0)
 	w := f.workers[0]
 	f.slowUntilIdle(w)
@@ -198,7 +200,7 @@ func TestSlowMemberTrialEndsEvenIfNoMessageIsFinished(t *testing.T) {
 	assert.Greater(t, second, first)
 }
 
-func TestSlowMemberTrialsDoNotBackOffWhileThereIsNoTraffic(t *testing.T) {
+func TestRetestsOfASlowMemberDoNotBackOffWhileThereIsNoTraffic(t *testing.T) {
 	f := busyFleet(t, 3, 6, 0)
 	w, rate := f.workers[0], f.traffic[0].rate
 	f.slowUntilIdle(w)
@@ -212,7 +214,7 @@ func TestSlowMemberTrialsDoNotBackOffWhileThereIsNoTraffic(t *testing.T) {
 	f.nextTrial(w, time.Minute)
 }
 
-func TestSlowMemberGetsNoTrialIfWorkersOutnumberPartitions(t *testing.T) {
+func TestSlowMemberIsNotRetestedIfWorkersOutnumberPartitions(t *testing.T) {
 	f := busyFleet(t, 3, 3, 0)
 	f.join("spare", extension.Level, loadInterest(3, "t"))
 	f.slowUntilIdle(f.workers[0])
@@ -220,7 +222,7 @@ func TestSlowMemberGetsNoTrialIfWorkersOutnumberPartitions(t *testing.T) {
 	assert.Empty(t, f.plan().Underused(), "there are more members than partitions")
 }
 
-func TestSlowMemberTrialBeginsWithinAMinuteOfARestart(t *testing.T) {
+func TestSlowMemberIsRetestedWithinAMinuteOfItsRestart(t *testing.T) {
 	f := busyFleet(t, 3, 6, 6)
 	w := f.workers[0]
 	f.slowUntilIdle(w)
@@ -232,7 +234,7 @@ func TestSlowMemberTrialBeginsWithinAMinuteOfARestart(t *testing.T) {
 	f.until(time.Minute, "it is tried", func() bool { return f.active(w) > 0 })
 }
 
-func TestSlowMemberTrialsWaitUntilNoSubscriberIsAtFeatureLevel4(t *testing.T) {
+func TestSlowMemberIsNotRetestedWhileASubscriberRunsAnOlderVersion(t *testing.T) {
 	f := busyFleet(t, 3, 8, 0)
 	w, old := f.workers[0], f.join("old", 4, loadInterest(8, "t"))
 	f.join("tool", 4, topics(1, "other"))
@@ -248,7 +250,7 @@ func TestSlowMemberTrialsWaitUntilNoSubscriberIsAtFeatureLevel4(t *testing.T) {
 	f.until(time.Minute, "it has its share", func() bool { return f.active(w) >= 2 })
 }
 
-func TestSlowMemberTrialsMakeTheSameMovesAfterStateIsRestored(t *testing.T) {
+func TestRetestsOfASlowMemberMakeTheSameMovesAfterStateIsRestored(t *testing.T) {
 	history := func(restore bool) (moves []Move) {
 		f := busyFleet(t, 3, 6, 0)
 		f.workers[0].slowness = 15
@@ -267,9 +269,10 @@ func TestSlowMemberTrialsMakeTheSameMovesAfterStateIsRestored(t *testing.T) {
 	assert.Equal(t, moves, history(true))
 }
 
-// A snapshot from a member at feature level 4 has the load figures, but not the trials of slow members.
-// Later readers may start from that snapshot, so every member must drop the trials.
-func TestFeatureLevel4SnapshotDropsSlowMemberTrialsButKeepsLoadFigures(t *testing.T) {
+// A snapshot from an older version (feature level 4) has the load figures, but does not say which slow
+// members are being retested with a partition. Later readers may start from that snapshot, so every
+// member must forget those retests.
+func TestOlderVersionsSnapshotEndsSlowMemberRetestsButKeepsLoadFigures(t *testing.T) {
 	f := busyFleet(t, 3, 6, 0)
 	w, tool := f.workers[0], f.join("tool", 4, topics(1, "other"))
 	f.slowUntilIdle(w)

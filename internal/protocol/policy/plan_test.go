@@ -81,7 +81,7 @@ func TestMemberAboveItsMaximumGivesUpItsNewestLeases(t *testing.T) {
 	assert.Empty(t, Compute(g.World).Overflow(id("b")))
 }
 
-func TestParkedLeasesAreReservedForTheSameClientID(t *testing.T) {
+func TestRestartingMembersLeasesAreReservedForItsClientID(t *testing.T) {
 	g := newGroup()
 	g.join("a", "one", topics(4, "t"))
 	g.claim("a", key("t", 0), key("t", 1), key("t", 2))
@@ -95,7 +95,7 @@ func TestParkedLeasesAreReservedForTheSameClientID(t *testing.T) {
 	assert.Empty(t, p.Parked(id("c")))
 }
 
-func TestParkedWholeTopicCanBeReclaimedAsPartitionsAndViceVersa(t *testing.T) {
+func TestReservedWholeTopicCanBeReclaimedAsPartitionsAndViceVersa(t *testing.T) {
 	g := newGroup()
 	g.join("a", "one", whole(topics(2, "t")))
 	g.claim("a", key("t", lease.WholeTopic))
@@ -108,7 +108,7 @@ func TestParkedWholeTopicCanBeReclaimedAsPartitionsAndViceVersa(t *testing.T) {
 	assert.Equal(t, []lease.Key{key("t", lease.WholeTopic)}, Compute(g.World).Parked(id("c")))
 }
 
-func TestGreedyMemberKeepsItsLeasesUpToItsMaximum(t *testing.T) {
+func TestMemberWithGreedyClaimsKeepsItsLeasesUpToItsMaximum(t *testing.T) {
 	g := newGroup()
 	g.join("a", "a", greedy(topics(8, "t")))
 	assert.Len(t, Compute(g.World).Greedy(id("a")), 8)
@@ -132,7 +132,7 @@ func TestGreedyMemberKeepsItsLeasesUpToItsMaximum(t *testing.T) {
 	assert.True(t, moves[0].Forced)
 }
 
-func TestGreedyMembersWithAMaximumPickDifferentPartitions(t *testing.T) {
+func TestMembersWithGreedyClaimsAndAMaximumPickDifferentPartitions(t *testing.T) {
 	g := newGroup()
 	taken := map[lease.Key]int{}
 	for _, n := range names(8) {
@@ -153,7 +153,7 @@ func TestGreedyMembersWithAMaximumPickDifferentPartitions(t *testing.T) {
 	assert.Greater(t, len(taken), 40)
 }
 
-func TestPinnedPartitionsAreLeftOutOfBalancing(t *testing.T) {
+func TestManuallyClaimedPartitionsAreLeftOutOfBalancing(t *testing.T) {
 	g, ns := newGroup(), []string{"a", "b"}
 	g.joinPinned("a", "a", []lease.Key{key("t", 0), key("t", 1), key("u", 9)}, topics(6, "t"))
 	p := Compute(g.World)
@@ -166,9 +166,9 @@ func TestPinnedPartitionsAreLeftOutOfBalancing(t *testing.T) {
 	assert.Equal(t, []int{5, 2}, g.counts(ns))
 }
 
-// Once a partition reaches a member that has pinned it, it is no longer balanced. The shares of the
-// other partitions are then recomputed.
-func TestPartitionLeavesBalancingOnceItsNewOwnerHasPinnedIt(t *testing.T) {
+// A member pins a partition by asking for it by name, as a manual claim does. Once the partition
+// reaches that member, it is no longer balanced, and the shares of the other partitions are recomputed.
+func TestPartitionLeavesBalancingOnceItReachesItsManualClaimant(t *testing.T) {
 	g, ns := newGroup(), []string{"a", "b"}
 	g.join("a", "a", topics(3, "t"))
 	g.claim("a", key("t", 0), key("t", 1), key("t", 2))
@@ -178,7 +178,7 @@ func TestPartitionLeavesBalancingOnceItsNewOwnerHasPinnedIt(t *testing.T) {
 	assert.Equal(t, []int{1, 2}, g.counts(ns))
 }
 
-func TestUnfitMarkCountsOnlyWhileSomeSubscriberHasNone(t *testing.T) {
+func TestMemberThatGaveAPartitionUpIsAvoidedUnlessAllSubscribersDid(t *testing.T) {
 	g, ns := newGroup(), []string{"a", "b"}
 	for _, n := range ns {
 		g.join(n, n, topics(4, "t"))
@@ -222,7 +222,7 @@ func TestMemberInAPossibleCrashLoopIsAssignedNothingAndClaimsLast(t *testing.T) 
 	assert.Len(t, p.Moves(), 1)
 }
 
-func TestRestartedMemberIsAssignedNothingUntilItReclaimsParkedPartitions(t *testing.T) {
+func TestRestartedMemberIsAssignedNothingUntilItReclaimsItsPartitions(t *testing.T) {
 	g := newGroup()
 	g.join("a", "one", topics(6, "t"))
 	g.join("b", "two", topics(6, "t"))
@@ -337,7 +337,7 @@ func TestAssignmentDividesEachTopicAmongItsOwnSubscribers(t *testing.T) {
 	assert.Equal(t, []int{2, 5, 3}, g.counts(ns), "each topic is divided among its subscribers")
 }
 
-func TestLaterClaimTurnsFollowTheRendezvousOrder(t *testing.T) {
+func TestFallbackClaimantsOfAPartitionFollowRendezvousHashOrder(t *testing.T) {
 	g, ns := newGroup(), names(6)
 	for _, n := range ns {
 		g.join(n, n, topics(6, "t"))
@@ -383,7 +383,7 @@ func TestSuccessorIsTheMemberFurthestBelowItsShare(t *testing.T) {
 	assert.Zero(t, p.Successor(key("t", 0), id("m0"), func(lease.InstanceID) bool { return true }))
 }
 
-func TestMemberAtItsMaximumHasNoClaimTurn(t *testing.T) {
+func TestMemberAtItsMaximumMayNotClaimAFreePartition(t *testing.T) {
 	g := newGroup()
 	g.join("a", "a", withMax(1, topics(3, "t")))
 	g.join("b", "b", topics(3, "t"))
@@ -394,7 +394,7 @@ func TestMemberAtItsMaximumHasNoClaimTurn(t *testing.T) {
 	assert.Zero(t, p.Successor(key("t", 1), id("b"), nil))
 }
 
-func TestUnfitMemberHasTheLastClaimTurn(t *testing.T) {
+func TestMemberThatGaveAPartitionUpIsLastInLineToClaimIt(t *testing.T) {
 	g := newGroup()
 	g.join("a", "a", topics(12, "t"))
 	g.join("b", "b", topics(12, "t"))

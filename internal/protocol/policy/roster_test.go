@@ -157,7 +157,7 @@ func TestMaximumCountsOnlyPartitionsOfItsSubscription(t *testing.T) {
 	assert.Equal(t, []lease.Key{key("t", 0), key("t", 2), key("u", 1), key("u", 2)}, Compute(g.World).Overflow(id("a")))
 }
 
-func TestMemberMayOwnOnlySubscribedOrPinnedPartitions(t *testing.T) {
+func TestMemberMayOwnOnlySubscribedOrManuallyClaimedPartitions(t *testing.T) {
 	g := newGroup()
 	g.joinPinned("a", "a", []lease.Key{key("x", 7)}, topics(3, "t"), whole(topics(2, "u")))
 	g.join("b", "b", topics(2, "u"))
@@ -172,7 +172,7 @@ func TestMemberMayOwnOnlySubscribedOrPinnedPartitions(t *testing.T) {
 	assert.Empty(t, p.Parked(id("nobody")))
 }
 
-func TestManualClaimOfAParkedPartitionIgnoresTheMaximum(t *testing.T) {
+func TestManualClaimOfAPartitionReservedForARestartIgnoresTheMaximum(t *testing.T) {
 	g := newGroup()
 	g.join("z", "z", topics(1, "t"))
 	g.join("a", "one", topics(5, "t", "u"))
@@ -185,7 +185,7 @@ func TestManualClaimOfAParkedPartitionIgnoresTheMaximum(t *testing.T) {
 	assert.Equal(t, []lease.Key{key("u", 0)}, Compute(g.World).Parked(id("c")))
 }
 
-func TestFreePinnedPartitionsAreListedInOrder(t *testing.T) {
+func TestFreePartitionsRequestedByManualClaimsAreListedInOrder(t *testing.T) {
 	g := newGroup()
 	g.join("a", "a", topics(3, "m"))
 	g.joinPinned("b", "b", []lease.Key{key("z", 1), key("m", 1), key("b", 4), key("b", 2), key("m", 9)})
@@ -213,7 +213,7 @@ func intersect(a, b []lease.Key) (both []lease.Key) {
 	return both
 }
 
-func TestUnfitMarksCountOnlyForPartitionsWithAFitSubscriber(t *testing.T) {
+func TestPartitionThatEverySubscriberGaveUpIsAssignedNormally(t *testing.T) {
 	g := newGroup()
 	for _, n := range []string{"a", "b", "c"} {
 		g.join(n, n, topics(3, "t"))
@@ -241,7 +241,7 @@ func TestUnfitMarksCountOnlyForPartitionsWithAFitSubscriber(t *testing.T) {
 	assert.Empty(t, p.Free(), "parked partitions are not free")
 }
 
-func TestCrashLoopIsSuspectedUntilAllOlderInstancesRenew(t *testing.T) {
+func TestCrashLoopIsSuspectedUntilAllOlderInstancesOfTheClientIDRenew(t *testing.T) {
 	g := newGroup()
 	g.join("a", "same", topics(4, "t"))
 	g.join("b", "same", topics(4, "t"))
@@ -278,7 +278,7 @@ func TestAssignmentTiesAreBrokenByAHashOfMemberAndTopic(t *testing.T) {
 		g.join("x", "x", in)
 		g.claim("x", key(topic, 1))
 		g.release("x", lease.InstanceID{}, true, key(topic, 1))
-		g.claim("full", key(topic, 1)) // this partition has an unfit mark, so it is not balanced, but it counts towards the maximum
+		g.claim("full", key(topic, 1)) // this partition was once given up as unprocessable, so it is not balanced, but it counts towards the maximum
 		sum := uint64(crc32.ChecksumIEEE([]byte(topic)))
 		want := "y"
 		if tieNumber(sum, seed("x")) < tieNumber(sum, seed("y")) {
@@ -370,7 +370,7 @@ func TestMaximumClaimsAffectsTheAssignmentOnlyIfBelowTheFairShare(t *testing.T) 
 	assert.True(t, binds(aside), "its share is two of four, but a marked partition already uses some of its maximum")
 }
 
-func TestLeaseOfTheFirstMemberIsNotMistakenForParked(t *testing.T) {
+func TestLeaseOfTheFirstMemberIsNotMistakenForARestartReservation(t *testing.T) {
 	g := newGroup()
 	g.join("a", "", topics(2, "t"))
 	g.claim("a", key("t", 0))

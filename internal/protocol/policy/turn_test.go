@@ -11,7 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestClaimTurnLookupsAgreeWithTheFullClaimOrder(t *testing.T) {
+func TestLookupsOfWhoClaimsNextAgreeWithTheFullClaimOrder(t *testing.T) {
 	g, ns := newGroup(), names(12)
 	for i, n := range ns {
 		g.join(n, fmt.Sprintf("client-%d", i%9), topics(8, "t")) // some share a client ID, and are assigned nothing yet
@@ -69,7 +69,8 @@ func TestClaimTurnLookupsAgreeWithTheFullClaimOrder(t *testing.T) {
 	assert.Equal(t, -1, p.TurnWithin(key("t", 7), id("m0"), 5), "it is not free")
 }
 
-func TestManualClaimantHasTheFirstClaimTurnAndAnUnfitMemberTheLast(t *testing.T) {
+// A member that has given the partition up as unprocessable is last.
+func TestManualClaimantIsFirstInLineForAFreePartition(t *testing.T) {
 	g := newGroup()
 	in := topics(1, "t")
 	g.join("ordinary", "one", in)
@@ -100,7 +101,7 @@ func TestManualClaimantHasTheFirstClaimTurnAndAnUnfitMemberTheLast(t *testing.T)
 	assert.Equal(t, []byte("t\x00\x00\x00\x01\x02"), keyBytes(key("t", 258)))
 }
 
-func TestSuccessorIsTheAssignedMemberOnlyIfTheOwnerAsks(t *testing.T) {
+func TestAssignedMoveDecidesTheSuccessorOnlyForTheCurrentOwner(t *testing.T) {
 	g := newGroup()
 	for _, n := range []string{"a", "b", "c", "d"} {
 		g.join(n, n, topics(8, "t"))
@@ -134,7 +135,7 @@ func TestSuccessorIsTheAssignedMemberOnlyIfTheOwnerAsks(t *testing.T) {
 	assert.Zero(t, p.Successor(key("x", 0), id("b"), nil), "no member subscribes to this topic")
 }
 
-func TestGreedyMemberIsTheSuccessorOnlyAsALastResort(t *testing.T) {
+func TestMemberWithGreedyClaimsIsTheSuccessorOnlyAsALastResort(t *testing.T) {
 	g := newGroup()
 	g.join("greedy", "greedy", greedy(topics(4, "t")))
 	g.join("busy", "busy", topics(4, "t", "u"))
@@ -146,7 +147,7 @@ func TestGreedyMemberIsTheSuccessorOnlyAsALastResort(t *testing.T) {
 	assert.Equal(t, id("greedy"), p.Successor(key("t", 0), id("holder"), func(i lease.InstanceID) bool { return i == id("busy") }))
 }
 
-func TestGreedyClaimsCoverOnlyPartitionsOfGreedySubscriptions(t *testing.T) {
+func TestGreedyClaimsOptionCoversOnlyTheSubscriptionsThatSetIt(t *testing.T) {
 	g := newGroup()
 	g.joinPinned("a", "a", []lease.Key{key("t", 1), key("x", 3)}, greedy(topics(3, "u")), topics(2, "s"), greedy(withMax(2, topics(4, "t"))))
 	g.join("b", "b", topics(3, "u", "t"))

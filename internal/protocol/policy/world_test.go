@@ -89,8 +89,8 @@ func (g *group) settle(names []string) (moves int) {
 	panic("the moves never end")
 }
 
-// claimTurns makes each member claim the free partitions for which it has the first turn. It reports
-// whether any member did.
+// claimTurns makes each member claim the free partitions that are assigned to it. It reports whether
+// any member claimed one.
 func (g *group) claimTurns(p *Plan, names []string) (any bool) {
 	for _, n := range names {
 		if keys := p.Planned(id(n)); len(keys) > 0 {

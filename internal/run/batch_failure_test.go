@@ -367,7 +367,7 @@ func TestInterruptedBatchCountsNoFailure(t *testing.T) {
 					}
 					<-ctx.Done()
 					assert.ErrorIs(t, context.Cause(ctx), c.cause)
-					time.Sleep(time.Nanosecond) // a skip also closes the partition for a moment, which would split the batch
+					time.Sleep(time.Nanosecond) // a skip also stops the partition's delivery for a moment, which would split the batch
 					switch result {
 					case "nil":
 						return nil

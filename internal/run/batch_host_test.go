@@ -223,7 +223,7 @@ func (h *batchHost) restart(id int) {
 	inherited := append(h.claims[id].inherited, finished.Ranges...)
 	h.claims[id] = h.newClaim(id, offset)
 	h.claims[id].inherited = inherited
-	for _, r := range inherited { // with fetch.Start.Finished instead, Preload would suspect a truncation
+	for _, r := range inherited { // passing these finished ranges in fetch.Start.Finished would make Preload suspect a log truncation
 		for offset := r.From; offset < r.To; offset++ {
 			h.claims[id].Buffer.Exclude(offset)
 		}

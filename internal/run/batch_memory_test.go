@@ -74,7 +74,7 @@ func TestBatchSizeLimitMayRiseWhileTheBatchIsFilling(t *testing.T) {
 		c.Partition.Owner = c
 		h.produce(0, 1, 1)
 		entries := h.expect(0)
-		h.claims[2].Buffer.Hold(budget) // batches now have four messages
+		h.claims[2].Buffer.Hold(budget) // another partition takes the memory, which limits batches to four messages
 		h.produce(1, 1, 1)              // while this call runs, later batches must go through the key queue
 		pass(time.Second)
 

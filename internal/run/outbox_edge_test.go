@@ -30,7 +30,7 @@ func TestOutputsThatFillMemoryDoNotBlockTheEarlierMessageTheyWaitFor(t *testing.
 		for round := 0; buffer.Position() < messages && round < 1000; round++ {
 			recovered.Store(round >= 100)
 			for _, e := range h.take() {
-				if e.Offset == buffer.Position() { // the checkpoint has no room for a range
+				if e.Offset == buffer.Position() { // finish only the lowest unfinished offset, as if the checkpoint had no room for a finished range
 					h.finish(e)
 				} else {
 					e.RetryIn = 100 * time.Millisecond
@@ -47,7 +47,7 @@ func TestRefusedOutputIsNotRetriedDuringADrain(t *testing.T) {
 		h := startEmitting(t, s, emitOffset)
 		h.produceKeys(0, "a")
 		h.settle(output.Refused, kafka.ErrTooLarge, h.expect(0)...)
-		pass(time.Minute) // the retry is due, but the sink has not taken it
+		pass(time.Minute) // the retry is due, but the test, which acts as the writer of outputs, has not taken it
 		h.drain(0)
 		h.expect()
 		h.claims[0].reopen()

@@ -105,7 +105,8 @@ func pass(d time.Duration) {
 	synctest.Wait()
 }
 
-// take returns the waiting entries, sorted by offset. Like a real sink, it looks only when it has been woken.
+// take returns the entries whose outputs wait to be written, sorted by offset. Like the real writer of
+// outputs, it checks the queue only if the runner has woken it.
 func (h *emitHost) take() []*output.Entry {
 	if pass(10 * time.Millisecond); !h.woken.Swap(false) {
 		return nil
@@ -115,7 +116,7 @@ func (h *emitHost) take() []*output.Entry {
 	return entries
 }
 
-// expect takes the waiting entries, and checks that they have exactly these offsets.
+// expect takes the entries whose outputs wait to be written, and checks that they have exactly these offsets.
 func (h *emitHost) expect(offsets ...int64) []*output.Entry {
 	h.t.Helper()
 	entries := h.take()
@@ -260,7 +261,7 @@ func TestARefusedOutputHoldsBackOnlyItsKeyUntilItIsAcceptedOrSkipped(t *testing.
 
 			h.claims[0].gateClosed.Store(true)
 			pass(time.Minute)
-			h.expect() // no retry while the partition is closed, because a drain would not wait for its result
+			h.expect() // no retry while the partition's delivery is stopped, because a drain would not wait for its result
 			h.claims[0].reopen()
 			pass(time.Second)
 			if retried := h.expect(0); skip {
@@ -429,7 +430,7 @@ func TestExactlyOnceCommitsAllMessagesAndDeadLettersThroughTransactions(t *testi
 	})
 }
 
-func TestTransactionIsUrgentIfMaxInFlightIsReachedBeforeAnyCallReturns(t *testing.T) {
+func TestTransactionIsExpeditedIfMaxInFlightIsReachedBeforeACallReturns(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		s.transactions, s.MaxInFlight = true, 3
 		release := make(chan struct{})
@@ -451,7 +452,7 @@ func TestTransactionIsUrgentIfMaxInFlightIsReachedBeforeAnyCallReturns(t *testin
 	})
 }
 
-func TestTransactionIsUrgentAtMaxInFlightEvenIfAnotherPartitionHasOutputs(t *testing.T) {
+func TestTransactionIsExpeditedAtMaxInFlightDespiteOtherPartitionsOutputs(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		s.transactions, s.MaxInFlight, s.partitions = true, 3, 2
 		release := make(chan struct{})

@@ -99,7 +99,7 @@ func TestOtherResultsTakePrecedenceOverPostpone(t *testing.T) {
 	}
 }
 
-func TestAPostponedMessageKeepsItsAttemptsButStopsFailing(t *testing.T) {
+func TestPostponedMessageKeepsItsAttemptCountButIsNotReportedAsFailing(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		s.MaxAttempts = 3
 		var attempts []int

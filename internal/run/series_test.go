@@ -178,9 +178,9 @@ func TestShortCallsGetOneGoroutinePerCPU(t *testing.T) {
 	assert.LessOrEqual(t, pace.ShortCall, firstBucket)
 }
 
-// On the fast path, one goroutine runs all calls of a partition, and is replaced only if a call lasts
-// leadTimeout. A shorter wait holds back every key, so it must count in full towards the average
-// duration.
+// On the fast path for quick handlers, one goroutine runs all calls of a partition. Another takes over
+// only if a call lasts as long as leadTimeout. A call that blocks for less than that holds back every
+// key, so its whole duration must count towards the handler's average.
 func TestRareShortWaitsInAQuickHandlerDoNotHoldUpAPartition(t *testing.T) {
 	const messages = 20_000
 	for _, c := range []struct {

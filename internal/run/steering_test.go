@@ -24,8 +24,9 @@ type companyNote turns.Company
 
 func (n companyNote) Company() turns.Company { return turns.Company(n) }
 
-// startSteered is like startHost, with a Steerer that allows 8 calls. At most 2 of them may be retries
-// of the kind turns.Few.
+// startSteered is like startHost, but sets the limits through a Steerer, as "marshal forward" does. It
+// allows 8 calls at once, of which at most 2 may be retries that have a concurrency limit of their own
+// (turns.Few).
 func startSteered(t *testing.T, handler func(context.Context, *message) error) (*fakeHost, *fakeSteerer) {
 	h, s := newHost(t, Config[message]{Handler: handler}), new(fakeSteerer)
 	s.limits.Store(&Limits{Concurrency: 8})
@@ -107,7 +108,8 @@ func TestIsolatedRetryDoesNotStartWithoutTheLeaseOrAfterASkip(t *testing.T) {
 	})
 }
 
-func TestForwardersProbeCallsOvertakeOlderMessagesAndNeedAValidLease(t *testing.T) {
+// "marshal forward" makes these calls to test whether its service works. Like other calls, they need a valid lease.
+func TestCallsThatProbeTheHTTPServiceOvertakeOlderMessages(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		probed := make(chan int64, 1000)
 		h, s := startSteered(t, func(ctx context.Context, m *message) error {

@@ -76,7 +76,7 @@ func (g *replayGroup) discard(offset int64) {
 	g.write(lease.Record{Kind: lease.KindDirective, Directive: d.Directive()})
 }
 
-func TestLargeReplayRunsInRoundsAndASecondCommandContinuesIt(t *testing.T) {
+func TestSecondReplayCommandContinuesAnInterruptedLargeReplay(t *testing.T) {
 	const n = 60_000
 	g := newReplayGroup(t)
 	killed := g.command(n)
@@ -159,8 +159,9 @@ func TestDeadLetterDiscardedWhileItsReplayRequestIsLostCountsAsSkipped(t *testin
 	assert.Equal(t, []extension.ReplayOutcome{extension.ReplayHandled, extension.ReplaySkipped}, r.Progress.Outcomes)
 }
 
-// The replay request finishes, and the group forgets it, before the replay command has seen its results.
-func TestReplayCountsAsHandledIfItsRequestExpiresDespiteAnEarlierDiscard(t *testing.T) {
+// The dead letter is first discarded and then replayed. The replay request finishes, and the group
+// forgets it, before the replay command has seen its results.
+func TestDiscardedThenReplayedMessageCountsAsHandledAfterItsRequestExpires(t *testing.T) {
 	g := newReplayGroup(t)
 	r := g.command(1)
 	g.discard(7)

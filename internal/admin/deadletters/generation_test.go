@@ -58,8 +58,9 @@ func TestRecreatedPartitionIsDetectedFromTheLastFinishedDeadLetter(t *testing.T)
 	}
 }
 
-// The timestamp covers dead letters that the discard does not select. A concurrent replay of those
-// would otherwise look like a re-creation of the topic.
+// Without a topic ID, a discard records the timestamp of the newest dead letter, even one that it does
+// not select. A concurrent replay of such a dead letter would otherwise look like a re-creation of the
+// topic.
 func TestDiscardWithoutATopicIDRecordsTheNewestDeadLettersTimestamp(t *testing.T) {
 	p := newPlanTest(t)
 	p.writeTimedDeadLetters(3)

@@ -58,7 +58,8 @@ func (p *planTest) writeDeadLetter(m *sarama.ConsumerMessage, f deadletter.Failu
 	require.NoError(p.t, err)
 }
 
-// NextWaiting overrides the method of the embedded, empty Replays. It skips the offsets in p.done.
+// NextWaiting returns the first offset from l.Offset on whose dead letter is neither replayed nor
+// discarded, according to p.done. It overrides the method of the embedded Replays.
 func (p *planTest) NextWaiting(l extension.Letter) int64 {
 	for slices.Contains(p.done, l.Offset) {
 		l.Offset++
@@ -96,8 +97,8 @@ func outcomes(r *Request) (all []string) {
 
 func TestDeadLetterIsSupersededByALaterHandledMessageWithItsKey(t *testing.T) {
 	p := newPlanTest(t)
-	p.produce("replayed", "x")      // 0: superseded by 1
-	p.produce("replayed", "x")      // 1: done
+	p.produce("replayed", "x")      // offset 0: superseded by offset 1
+	p.produce("replayed", "x")      // offset 1: already replayed
 	p.produce("handled", "x", "x")  // 2: superseded by 3, and has two dead letters
 	p.produce("handled")            // 3
 	p.produce("handled", "x")       // 4

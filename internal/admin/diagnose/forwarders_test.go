@@ -29,8 +29,8 @@ func newForwarderGroup() *groupBuilder {
 	}
 }
 
-// publishes makes a member report a condition of offset 7 in each of the given partitions, through a
-// real coordination record.
+// publishes makes a member report a condition, such as a retry or a stall, for the message at offset 7
+// in each of the given partitions. It does so through a real coordination record.
 func (s *groupBuilder) publishes(id lease.InstanceID, c extension.Condition, keys ...lease.Key) {
 	var all []extension.Condition
 	for _, k := range keys {

@@ -19,7 +19,7 @@ func TestDiagnosisDependsOnTheCauseThatTheOwnerReports(t *testing.T) {
 	like := Condition{Kind: "retrying", Cause: extension.CauseUnproven, Failing: 1, Reason: "why", Letters: 7}
 	letters := Condition{Kind: "dead_lettering", PerHour: 360_000, Percent: 100}
 	for name, c := range map[string]struct {
-		conditions []Condition // of the two partitions, which have an owner each
+		conditions []Condition // what the owners of the two partitions report
 		want       string
 	}{
 		"one message on an idle topic":        {[]Condition{outage}, `^error retrying .*marshal skip`},

@@ -45,7 +45,7 @@ func TestAuditAnalyzesRecordsOnlyIfTheGroupsFirstRecordIsRetained(t *testing.T) 
 	assert.Equal(t, map[string]bool{"claim": false, "heartbeat": false}, replayed(testenv.Group, 9))
 }
 
-func TestCoordinationTopicGetsNoMorePartitionsIfOtherProgramsWroteToIt(t *testing.T) {
+func TestAddingCoordinationPartitionsIsRefusedIfOtherProgramsUseTheTopic(t *testing.T) {
 	t.Parallel()
 	b, log := newLog(t)
 	check := func() error { return CheckExpandable(testenv.Within(t, testenv.Patience), 2, log.NewReader) }

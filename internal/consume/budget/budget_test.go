@@ -53,7 +53,7 @@ func chosen(line []Want) (indexes []int) {
 	return indexes
 }
 
-// leaving returns a usage that leaves the given number of bytes free in the main lane.
+// leaving returns a Usage that leaves the given number of bytes free in the main part of the memory budget.
 func leaving(bytes int) Usage { return Usage{Queued: [Lanes]int{Main: 48*mib - bytes}} }
 
 func TestFetchSizeIsAWholeNumberOfBatches(t *testing.T) {
@@ -300,7 +300,7 @@ func TestStalledPartitionIsFetchedOnlyIfMemoryAllowsAnotherMessage(t *testing.T)
 }
 
 // A batch is pinned while unfinished messages point into it, which keeps all of it in memory.
-func TestQueuedBatchesCountTowardsTheLimitOnPinnedMemory(t *testing.T) {
+func TestQueuedBatchesCountTowardsTheLimitOnMemoryThatMessagesRetain(t *testing.T) {
 	u := Usage{Queued: [Lanes]int{Main: 17 * mib}, Shared: 16 * mib}
 	assert.False(t, defaults.MayPin(u, batch, batch))
 	brisk := defaults

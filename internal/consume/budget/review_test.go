@@ -37,7 +37,8 @@ func (s *shortage) wait(topic *Topic) *Account {
 	return a
 }
 
-// review returns the findings of the next review, and how many queues it discards.
+// review calls Budget.Review once. It returns the findings, and how many queues of fetched batches are
+// to be discarded.
 func (s *shortage) review() (found Findings, discards int) {
 	u := leaving(0)
 	u.Queued[Express], s.queues[0].Account.Topic.Used = 8*mib, 56*mib
@@ -169,7 +170,7 @@ func TestMemoryShortageIsReportedOnlyIfTheWaitingTopicMakesNoProgress(t *testing
 	}
 }
 
-func TestNewPartitionGetsFetchPriorityOnlyOnARunningWorker(t *testing.T) {
+func TestNewPartitionGetsFetchPriorityOnlyIfAddedAfterStartup(t *testing.T) {
 	var b Budget
 	b.Arrived(slow(), batch, true, start)
 	isLight := func(openedAfter, askedAfter time.Duration) bool {

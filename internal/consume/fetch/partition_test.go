@@ -29,7 +29,7 @@ func TestClosedPartitionKeepsItsCommittedOffset(t *testing.T) {
 	assert.Zero(t, p.Position(), "dropped messages are not finished")
 }
 
-func TestFullPartitionResumesOnFreeingAMessageIfItsMemoryShareHasGrown(t *testing.T) {
+func TestPartitionOutOfMemoryResumesAtNextFreedMessageIfItsShareGrew(t *testing.T) {
 	f := &Fetcher{config: Config{MaxBufferedBytes: 400}}
 	f.memory.sharers.Store(2)
 	var p Partition

@@ -159,7 +159,7 @@ func TestCommitOfAnotherClientIsRecordedUntilItCanBeOverwritten(t *testing.T) {
 	assert.False(t, recorded)
 }
 
-func TestSeekIsCommittedToKafkaOnlyIfNoOwnerExistsOrAnotherClientCommitted(t *testing.T) {
+func TestSeekIsCommittedToKafkaOnlyIfUnownedOrOverridingAnotherClient(t *testing.T) {
 	f := newFixture()
 	f.kafka.Set(kafka.Committed{Topic: "t", Partition: 2, Offset: 99})
 	require.NoError(t, f.store.CommitSeeks(t.Context(), []Seek{

@@ -14,8 +14,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// receive returns the Received of a member that has got offset 5 in a handover, from an owner with
-// epoch 7. The argument is the offset that the coordination topic holds.
+// receive simulates a handover of offset 5 from an owner with epoch 7. It returns the successor's
+// Received, which commits such offsets to Kafka, and the old owner's fencing token. The argument is the
+// offset that the coordination topic holds.
 func (f *fixture) receive(recorded int64) (r *Received, token int64) {
 	r, self := f.received, lease.InstanceID{1}
 	f.group.Claim(key, topicID, recorded, "")

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestSeekInAHookSurvivesTheEndOfTheClaimButNotOfItsOwnContext(t *testing.T) {
+func TestSeekInAHookOutlivesTheClaimButObeysTheCallersContext(t *testing.T) {
 	withConsumer(t, func(t *testing.T, c *consumer) {
 		s := c.begin("t", 0)
 		load := s.expect(onAssigned)

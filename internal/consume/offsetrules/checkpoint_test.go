@@ -32,7 +32,7 @@ func TestFencingTokenIsParsedFromCommitMetadata(t *testing.T) {
 	assert.Zero(t, TokenOf("topic=x token=3"))
 }
 
-func TestHighestFencingTokenOfEarlierSeeksIsParsedFromCommitMetadata(t *testing.T) {
+func TestCommitMetadataBoundsTheFencingTokensOfEarlierSeeks(t *testing.T) {
 	plain := Metadata(lease.TopicID{1}, 9, "a cluster=b sought=3", "cluster")
 	for metadata, want := range map[string]int64{
 		"": 0, plain: 9, WithSeekBound(plain, 5): 5, WithSeekBound(plain, 5) + " later=1": 5, WithSeekBound(plain, 12): 9,

@@ -11,7 +11,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 )
 
-// hold keeps a message in flight from one time to another, and returns the causes that are published.
+// hold keeps a message in flight from one time to another, and returns the causes that the stall
+// monitor reports for it meanwhile.
 func (f *fakeHost) hold(from, to time.Duration) (causes []extension.Cause) {
 	f.deliveries = Deliveries{Held: 1, Oldest: f.parts[0].Buffer.Position(), Since: from}
 	for now := from; now < to; now += time.Second {
@@ -25,7 +26,7 @@ func (f *fakeHost) hold(from, to time.Duration) (causes []extension.Cause) {
 	return causes
 }
 
-func TestApplicationThatCommitsPeriodicallyIsAFaultOnlyWhenOverdue(t *testing.T) {
+func TestApplicationThatCommitsPeriodicallyIsBlamedOnlyWhenOverdue(t *testing.T) {
 	for period, learning := range map[time.Duration]int{30 * time.Second: 0, 5 * time.Minute: 2, 12 * time.Minute: 2} {
 		f, now := newFakeHost(0), time.Hour
 		for flush := range 6 {
@@ -40,7 +41,7 @@ func TestApplicationThatCommitsPeriodicallyIsAFaultOnlyWhenOverdue(t *testing.T)
 	}
 }
 
-func TestUncommittedMessageIsAFaultAfterStallTimeout(t *testing.T) {
+func TestUncommittedMessageIsReportedAsOverdueAfterStallTimeout(t *testing.T) {
 	usual, overdue := extension.CauseUsual, extension.CauseOutage
 	assert.Equal(t, []extension.Cause{usual, overdue}, newFakeHost(10*time.Second).hold(time.Hour, time.Hour+12*time.Second))
 	assert.Equal(t, []extension.Cause{usual}, newFakeHost(time.Hour).hold(time.Hour, time.Hour+50*time.Minute))

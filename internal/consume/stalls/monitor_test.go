@@ -48,7 +48,7 @@ func TestWatchdogUnsubscribesAHungApplication(t *testing.T) {
 }
 
 // A pinned claim stays with its owner during a rebalance, so that its message cannot hang another worker.
-func TestStalledClaimIsReleasedOrPinned(t *testing.T) {
+func TestStalledClaimIsReleasedOrExemptedFromRebalancing(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		facts         ClaimFacts

@@ -47,8 +47,8 @@ func (f *brokersFake) Reinstate(ctx context.Context, _ []Partition) error {
 	return ctx.Err()
 }
 
-// An owner with stale metadata must not undo the work of one with current metadata.
-// To reinstate a topic ID is to make the world state accept it again, which erases the offsets of the other ID.
+// An owner with stale metadata must not undo the work of one with current metadata. If the world state
+// accepts an earlier topic ID again, it erases the offsets stored under the newer ID.
 func TestRejectedTopicIDIsAcceptedAgainOnlyIfTheBrokersConfirmIt(t *testing.T) {
 	other := lease.TopicID{8}
 	for _, old := range []bool{false, true} {

@@ -169,7 +169,8 @@ func TestTopicPatternAddsAndDropsTopics(t *testing.T) {
 	})
 }
 
-func TestTopicPatternListsALargeClusterRarelyButAddsAPeersMatchAtOnce(t *testing.T) {
+// The test also checks that the topics of a large cluster are listed only rarely.
+func TestTopicPatternAddsATopicAtOnceIfAPeerSubscribesToIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		f.create("other", 1, 20_000)

@@ -176,7 +176,7 @@ func TestCrashSuspectThatReturnsAnErrorIsRetriedWithOtherCalls(t *testing.T) {
 	assert.True(t, w.history().Report.Alone, "the retry may have caused the third crash")
 }
 
-func TestEvictedWorkerThatRejoinsRetractsItsCrashBlame(t *testing.T) {
+func TestEvictedWorkerThatRejoinsClearsItsMessageOfCausingACrash(t *testing.T) {
 	w := afterTwoCrashes(t)
 	for range 5 {
 		require.Equal(t, Start, w.start(Call{Offset: 7}))

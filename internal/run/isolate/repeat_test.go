@@ -41,8 +41,9 @@ func (w *worker) commit(t *testing.T, next int64) {
 func TestCrashSuspectSearchAfterASeekLastsUntilEarlierProgressIsRegained(t *testing.T) {
 	for name, c := range map[string]struct {
 		reach extension.Reach
-		// The last offset that has started, and the committed offset. The one that the case tests is
-		// one short of where the crashed owners stopped.
+		// started is the last offset whose call has started, and committed is the committed offset. In
+		// each case, one of the two is just one offset below the point that the crashed owners had
+		// reached.
 		started, committed int64
 		arrive             func(*testing.T, *worker)
 	}{

@@ -22,7 +22,7 @@ func afterTwoBlames(t *testing.T) *worker {
 
 func TestReplayedMessageIsNotBlamedForEarlierCrashes(t *testing.T) {
 	w := afterTwoBlames(t)
-	w.sync() // the worker has seen the blames, and the message arrives before the next Sync
+	w.sync() // the worker has seen that the message caused two crashes, and its replay arrives before the next Sync
 	request := extension.ReplayRequest{ID: 1, Key: key, Entries: []extension.ReplayEntry{{Offset: 7}}, Outcomes: make([]extension.ReplayOutcome, 1)}
 	w.write(lease.Record{Kind: lease.KindDirective, Directive: request.Directive()})
 	assert.Equal(t, Start, w.start(Call{Offset: 7, Replay: true}))

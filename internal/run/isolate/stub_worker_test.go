@@ -11,7 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// stubWorker is a worker whose responses to the policy a test can set.
+// stubWorker is a worker with fields that let a test choose what the crash search learns about it.
 type stubWorker struct {
 	*worker
 	t       *testing.T
@@ -41,7 +41,7 @@ func (s *stubWorker) Retrying(_ Claim, upTo int64) bool {
 	return slices.ContainsFunc(s.failing, func(offset int64) bool { return offset <= upTo })
 }
 
-// ask asks once whether the handler may start for an offset of the watched partition.
+// ask asks the crash search once whether the handler may start for an offset of the partition whose owner crashed.
 func (s *stubWorker) ask(offset int64) Verdict {
 	v, blames := s.Admit(Call{Claim: s.claim, Offset: offset, Handler: true}, s.now)
 	if v != Condemn {
@@ -50,7 +50,7 @@ func (s *stubWorker) ask(offset int64) Verdict {
 	return v
 }
 
-// askElsewhere is like ask for a partition that is not watched.
+// askElsewhere asks the crash search whether a handler may start for another partition, which has had no crash.
 func (s *stubWorker) askElsewhere() Verdict {
 	v, _ := s.Admit(Call{Claim: Claim{Key: lease.Key{Topic: "other"}}, Handler: true}, s.now)
 	return v
@@ -70,7 +70,8 @@ func (s *stubWorker) settle() {
 	}
 }
 
-// runUntil calls settle once a second, and reports whether the policy is still active at the end.
+// runUntil advances the clock to end and calls settle once a second. It reports whether the crash
+// search is still active then.
 func (s *stubWorker) runUntil(end time.Duration) bool {
 	for s.settle(); s.now < end; s.settle() {
 		s.now += time.Second

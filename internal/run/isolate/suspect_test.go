@@ -51,7 +51,7 @@ func TestOtherCallsResumeIfAWaitingCrashSuspectIsSkippedOrPaused(t *testing.T) {
 	}
 }
 
-func TestRestartedClaimWritesACrashReportWithANewSerial(t *testing.T) {
+func TestRestartedClaimWritesACrashReportWithAHigherSerialNumber(t *testing.T) {
 	w := afterOneCrash(t)
 	w.settle()
 	before := w.history().Report.Serial
@@ -82,11 +82,11 @@ func TestMessageBlamedForCrashesBecomesADeadLetterButCanBeReplayed(t *testing.T)
 	assert.Equal(t, Start, w.start(Call{Offset: 7, Replay: true}))
 }
 
-func TestWorkerIgnoresACrashBlameFromItsOwnEarlierLease(t *testing.T) {
+func TestWorkerDoesNotCountItsOwnEvictionAsACrashOfTheMessage(t *testing.T) {
 	w := afterTwoBlames(t)
 	earlier := Claim{key, w.history().Blames[0].Epoch}
 	w.Watch(earlier, lease.TopicID{}, w.history())
 	w.End(earlier)
-	w.cutOff = true // so that the blame is not retracted
+	w.cutOff = true // so that the worker cannot write that it did not crash after all
 	assert.Equal(t, Wait, w.start(Call{Offset: 7}))
 }

@@ -122,7 +122,7 @@ func TestOffsetRangeOfACrashReportCoversTheCallsThatStillRun(t *testing.T) {
 	assert.Equal(t, window.Range{From: 3, To: 116}, w.history().Report.Running)
 }
 
-func TestCrashReportsShareOneDirectivePerTopicAndTopicID(t *testing.T) {
+func TestCrashReportsShareOneCoordinationRecordPerTopicAndTopicID(t *testing.T) {
 	part := func(topic string, id byte, number int32, epoch int64) *partition {
 		return newPartition(Claim{lease.Key{Topic: topic, Partition: number}, epoch}, lease.TopicID{id}, extension.Crashes{})
 	}

@@ -36,7 +36,7 @@ func TestCrashSuspectSearchEndsTenSecondsAfterTheLastSuspect(t *testing.T) {
 	w.requireSearchEndsAt(30 * time.Second)
 }
 
-func TestCrashSuspectSearchWaitsOnlyForMessagesOfItsFirstTenSeconds(t *testing.T) {
+func TestCrashSuspectSearchWaitsOnlyForMessagesTriedInItsFirstTenSeconds(t *testing.T) {
 	w := afterOneCrash(t)
 	w.finish(5)
 	w.failing = []int64{5, 6}

@@ -16,7 +16,7 @@ func TestPartitionListsItsRunningAndWaitingTasks(t *testing.T) {
 	assert.Equal(t, []*Task[int]{second}, p.Waiting())
 }
 
-func TestDetachedTaskDoesNotCountTowardsItsPartitionsShareOfWorkers(t *testing.T) {
+func TestTaskWithoutAGoroutineDoesNotCountTowardsItsPartitionsShare(t *testing.T) {
 	var q Queue[int, int]
 	var p, other Partition[int, int]
 	q.Add(&p, new(Task[int]), new(Task[int]))

@@ -232,7 +232,8 @@ func TestRetryDelayDoublesWhileOnlyCallsOlderThanTheFailureSucceed(t *testing.T)
 	assert.Equal(t, maxProbeGap, failAgain(t, p, m, now)-now, "without such successes, the usual gap between probes must apply")
 }
 
-func TestDelayedRetryLetsOthersProbeAnOutageAndStartsAfterANewSuccess(t *testing.T) {
+// The delayed retry starts once another call has succeeded.
+func TestRetryInALongBackoffLeavesOutageProbesToOtherMessages(t *testing.T) {
 	p := New[int](time.Hour, 30*s)
 	m, now := fail(p, 0, 0), 1*s
 	p.Remove(m)

@@ -10,8 +10,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
-// pack is like emit, but adds the messages through a Packer. It returns the number of bundles that the
-// Packer has made.
+// pack adds n messages with random outputs through a Packer, which merges the outputs of consecutive
+// messages into bundles. It returns the number of bundles.
 func (in *testInput) pack(p *Packer, n int) (bundles int) {
 	var spare *Entry
 	for range n {
@@ -35,7 +35,7 @@ func (in *testInput) pack(p *Packer, n int) (bundles int) {
 	return bundles
 }
 
-func TestBundlingOutputsEarlyKeepsTheirContentOrderAndKeys(t *testing.T) {
+func TestBundlingOutputsBeforeQueueingKeepsTheirContentOrderAndKeys(t *testing.T) {
 	in, p := newTestInput(t), new(Packer)
 	for range 3 {
 		in.emit(20)
@@ -57,7 +57,7 @@ func TestBundlingOutputsEarlyKeepsTheirContentOrderAndKeys(t *testing.T) {
 	require.Equal(t, []int{0, 0, 0}, []int{in.Bytes(), in.Awaited(), in.queue.Outputs()})
 }
 
-func TestOutputsAreNotBundledEarlyWhileAKeyHasAFailedOutput(t *testing.T) {
+func TestOutputsAreNotBundledBeforeQueueingWhileAKeyHasAFailedOutput(t *testing.T) {
 	in, p := newTestInput(t), new(Packer)
 	in.add("out", 1)
 	in.settle(Refused, errors.New("refused"), in.take()...)

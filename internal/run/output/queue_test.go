@@ -11,7 +11,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
 
-// testInput is an Input of a Queue for transactions, and its Owner.
+// testInput is one input partition with its own Queue of outputs, set up for transactions. It also acts
+// as the partition's Owner.
 type testInput struct {
 	Input
 	queue    Queue
@@ -124,7 +125,7 @@ func TestOutputQueueKeepsKeyOrderAndCountsUnderRandomFailures(t *testing.T) {
 			now := time.Duration(step) * time.Minute
 			switch n := random.IntN(100); {
 			case n < 30 && step < 300:
-				for range 1 + int(seed%2)*random.IntN(2)*random.IntN(40) { // bursts make bundles
+				for range 1 + int(seed%2)*random.IntN(2)*random.IntN(40) { // bursts of messages make the queue bundle their outputs
 					key := 2*random.Uint64N(keys) + 1
 					keyOf, unwritten[key] = append(keyOf, key), append(unwritten[key], in.added)
 					pending += len(randomOutputs(in.added))
@@ -154,7 +155,7 @@ func TestOutputQueueKeepsKeyOrderAndCountsUnderRandomFailures(t *testing.T) {
 			case n == 51:
 				taken = in.queue.Unpack(taken)
 			case len(taken) > 0:
-				i := random.IntN(len(taken)) * int(seed/2%2) // half of the sinks settle in order
+				i := random.IntN(len(taken)) * int(seed/2%2) // for half of the seeds, writes complete in the order in which they were taken
 				requireOutputs(t, taken[i:i+1])
 				bundles += min(len(taken[i].Bundled()), 1)
 				if n < 97 {

@@ -231,7 +231,7 @@ func TestOutputsThatDoNotFitInTheCheckpointWaitForEarlierOnes(t *testing.T) {
 	})
 }
 
-func TestInheritedFinishedRangesTakeNoCheckpointRoomUntilReached(t *testing.T) {
+func TestInheritedFinishedRangesFarAheadTakeNoRoomInTheCheckpoint(t *testing.T) {
 	withFixture(t, func(r *fixture) {
 		var inherited window.Ranges
 		for offset := int64(1); offset < 60_000; offset += 2 {

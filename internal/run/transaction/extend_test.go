@@ -15,11 +15,11 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// plenty is enough entries to extend an open transaction, which then takes on the entries that arrive
-// while it writes.
+// plenty is a number of handled messages that is high enough to keep a transaction open, so that it
+// also takes the outputs that arrive while it writes.
 const plenty = 2500
 
-// onEach is like fixture.on, but for all further calls. It numbers them from 0.
+// onEach runs hook on every later call with the given name, and passes it the call's number, starting at 0.
 func (r *fixture) onEach(call string, hook func(n int64) error) {
 	var n int64
 	var again func() error

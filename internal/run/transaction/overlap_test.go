@@ -85,8 +85,9 @@ func TestNextTransactionWritesOnlyOutputsUntilTheLastCommitIsVisible(t *testing.
 	})
 }
 
-// After a transaction with a backlog, the Committer overlaps the requests of the next one; see
-// overlap.go. It then calls Resume.
+// After a transaction with a backlog, the Committer sends some requests of the next transaction
+// concurrently; see overlap.go. The test detects that by the call of Resume, which opens such a
+// transaction.
 func TestTransactionsKeepOverlappingAfterABriefPauseButNotALongOne(t *testing.T) {
 	for pause, resumes := range map[time.Duration]int{idlePoll / 2: 1, settled: 0} {
 		withFixture(t, func(r *fixture) {

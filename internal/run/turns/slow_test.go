@@ -44,7 +44,7 @@ func TestSlowRetryCannotOvertakeWaitingOnes(t *testing.T) {
 	assert.Equal(t, []int{3, 4, 5}, releaseAll(s, 100))
 }
 
-func TestEachSuccessRaisesTheLimitOnSlowRetriesUntilOneFailsSlowly(t *testing.T) {
+func TestLimitOnSlowRetriesRisesWithEachSuccessUntilARetryFailsSlowly(t *testing.T) {
 	s := new(Slow[int])
 	require.Equal(t, []int{1, 2}, offer(s, 4, 1, 2, 3, 4, 5))
 	s.Ended()

@@ -15,8 +15,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// A fetch must not take a pool's reserved connection, even if no request has used it yet. A request
-// that may go to any broker can leave such a connection behind, open or still opening.
+// A pool reserves a connection for requests other than fetches. A fetch must not take that connection,
+// even if no request has used it yet. A request that may go to any broker can leave such an unused
+// connection behind, open or still opening.
 func TestFetchDoesNotTakeAnUnusedReservedConnection(t *testing.T) {
 	for name, before := range map[string]time.Duration{"opening": 0, "open": time.Second} {
 		simulateSubtest(t, name, func(t *testing.T) {

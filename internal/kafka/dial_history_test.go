@@ -44,8 +44,8 @@ func TestDialBackoffAllowsOnlyAFewDialsPerSecond(t *testing.T) {
 	}
 }
 
-// A one-off request ignores the dial backoff, unless the backoff is for an authentication failure.
-// Serves is such a request: it checks whether a broker still leads a topic that stale metadata omits.
+// Client.Serves checks whether a broker still leads a topic that stale metadata omits. It is a one-off
+// request, so it ignores the dial backoff, unless the backoff is for an authentication failure.
 func TestLeadershipCheckIgnoresDialBackoffUnlessAuthenticationFailed(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))

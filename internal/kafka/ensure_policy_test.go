@@ -115,7 +115,7 @@ func TestEnsureTopicOmitsOnlyWhatAPolicyForbids(t *testing.T) {
 	}
 }
 
-func TestEnsureTopicRefusesAnUnsafeResultOfAPolicy(t *testing.T) {
+func TestEnsureTopicFailsIfACreationPolicyForcesAnUnsafeSetting(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3))
 		useMSKDefaults(k)
@@ -139,7 +139,7 @@ func TestEnsureTopicPrintsTheCommandWhenCreationIsRefused(t *testing.T) {
 	})
 }
 
-func TestEnsureTopicWithABrokerDown(t *testing.T) {
+func TestEnsureTopicLowersTheReplicationFactorIfABrokerIsDown(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newCluster(t, kfake.NumBrokers(3))
 		require.NoError(t, k.RemoveNode(0))

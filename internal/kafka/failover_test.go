@@ -215,7 +215,7 @@ func TestThrottlingDoesNotCountTowardsTheReadTimeout(t *testing.T) {
 	})
 }
 
-func TestBackupRequestsAreDelayedOnlyByConsistentSlowness(t *testing.T) {
+func TestRequestHedgingDelayGrowsOnlyAfterRepeatedSlowResponses(t *testing.T) {
 	once := latency{}.with(8 * time.Second)
 	assert.Equal(t, IOLimit, once.patience())
 	twice := once.with(4 * time.Second)
@@ -223,7 +223,7 @@ func TestBackupRequestsAreDelayedOnlyByConsistentSlowness(t *testing.T) {
 	assert.Equal(t, IOLimit, twice.with(time.Millisecond).patience())
 }
 
-func TestDelayBeforeABackupDialGrowsWithTheOutage(t *testing.T) {
+func TestDelayBeforeASecondConcurrentDialGrowsWithTheOutage(t *testing.T) {
 	for _, c := range []struct {
 		failing, connected bool
 		outage, want       time.Duration

@@ -91,7 +91,7 @@ func TestAFetchFollowsItsBrokerToANewAddress(t *testing.T) {
 	})
 }
 
-func TestErrorsThatAreNotTheConnectionsFaultCauseFewDials(t *testing.T) {
+func TestRepeatedNotLeaderErrorsCauseFewReconnects(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newFaultyCluster(t, 2)
 		poll := poller(t, k.client)
@@ -154,7 +154,7 @@ func TestANewClusterIsAcceptedOnlyWhenNoAddressReportsTheOldOne(t *testing.T) {
 	})
 }
 
-func TestClientReturnsToItsClusterOnceBootstrapAddressesLeadThereAgain(t *testing.T) {
+func TestClientSwitchesBackWhenItsOriginalClusterIsReachableAgain(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newFaultyCluster(t, 1)
 		other := newCluster(t, kfake.NumBrokers(1), kfake.ClusterID("other"), kfake.SeedTopics(1, "t"))

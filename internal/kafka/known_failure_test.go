@@ -19,7 +19,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-// resetConn allows left operations and fails all later ones, like a connection that was reset.
+// resetConn allows a given number of operations and fails all later ones, like a connection that was reset.
 type resetConn struct {
 	net.Conn
 	left *atomic.Int32
@@ -87,7 +87,7 @@ func TestAConnectionThatIsResetAtAnyStepIsRetriedAtOnce(t *testing.T) {
 	}
 }
 
-func TestRequestDoesNotRedialAfterDialAndSharedConnectionFail(t *testing.T) {
+func TestRequestDoesNotRedialAfterItsDialAndASharedConnectionBothFail(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newFaultyCluster(t, 1)
 		c, addr := dial(t, withReadTimeout(time.Second), k.ListenAddrs()...), k.ListenAddrs()[0]

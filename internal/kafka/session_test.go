@@ -98,7 +98,8 @@ func TestFetchSessionSendsOnlyChangedPartitions(t *testing.T) {
 			assert.Len(t, recordsOf(t, p.Records), 1)
 		}
 
-		// Some partitions are removed and others added, the order changes, and one partition's last epoch changes.
+		// Some partitions are removed and others added, the order changes, and one partition's last
+		// fetched epoch changes.
 		parts := append(k.parts(8, n-4), k.parts(0, 4, 0, 0, 0, 3)...)
 		parts[0].LastEpoch = 0
 		a = k.fetch(0, parts...)
@@ -342,7 +343,7 @@ func TestIncrementalFetchNamesOnlyChangesAndSurvivesALostSession(t *testing.T) {
 	})
 }
 
-func TestIncrementalFetchOmitsLastFetchedEpochOnlyIfItIsTheLeaders(t *testing.T) {
+func TestIncrementalFetchOmitsLastFetchedEpochOnlyIfEqualToLeaderEpoch(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for name, test := range map[string]struct {
 			replica           Replica

@@ -116,7 +116,7 @@ func TestUnansweredTransactionalRequestIsNotRepeated(t *testing.T) {
 				k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(1, "t"))
 				tx := newTransactor(t, k)
 				require.NoError(t, transact(t.Context(), tx, "a", 1))
-				time.Sleep(5 * time.Second) // other requests are repeated on a connection that has been idle
+				time.Sleep(5 * time.Second) // lets the connection go idle, after which a non-transactional request would be repeated
 				var sent atomic.Int32
 				k.ControlKey(int16(key), func(kmsg.Request) (kmsg.Response, error, bool) {
 					k.KeepControl()

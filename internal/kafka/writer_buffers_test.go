@@ -10,7 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// transactionalQueue returns a queue of s for a topic that accepts the largest batches.
+// transactionalQueue makes the sender transactional, and returns a queue for a topic that accepts the
+// largest batches.
 func transactionalQueue(s *sender) *produceQueue {
 	s.transactional = true
 	return &produceQueue{sender: s, rules: &topicRules{batches: batchLimit{safe: maxBatchBytes}}, sequence: newSequence()}
@@ -21,7 +22,7 @@ func TestEncodingRecordsAsTheyAreQueuedProducesTheSameBatch(t *testing.T) {
 		s := new(sender)
 		for _, limit := range []int{0, 10_000, maxEarlyBytes, 10_000, 0} {
 			if limit == 10_000 {
-				s = new(sender) // so that the limit is reached within a batch
+				s = new(sender) // starts with empty buffers, so that the size limit is reached within a batch
 			}
 			s.buffers.early = limit
 			q := transactionalQueue(s)

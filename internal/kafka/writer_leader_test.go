@@ -118,7 +118,7 @@ func TestSimultaneousDisconnectsDoNotLowerTheRequestSizeLimit(t *testing.T) {
 		time.AfterFunc(busyUpload/2, func() { assert.Greater(t, b.inFlight.Load(), int32(closesToBelieve)) })
 		time.AfterFunc(busyUpload*3/2, func() { b.breaks.Store(false) })
 		records := b.backlog()
-		for i := range records { // two records per request, because a single record would be blamed only after some seconds
+		for i := range records { // two records per request; with only one, the Writer would take seconds to suspect the request's size
 			records[i].Value = records[i].Value[:300_000]
 		}
 		writeAll(t, b.w, slices.Concat(records, records)...)

@@ -27,7 +27,7 @@ type testStream struct {
 	*Stream
 	t         *testing.T
 	forbidden atomic.Bool
-	results   sync.Map // maps each finished record to its retryIn
+	results   sync.Map // maps each finished record to the retry delay that the Stream reported for it
 }
 
 func newTestStream(t *testing.T, c *Client) *testStream {

@@ -21,7 +21,7 @@ func TestEveryNewCauseOfAProblemIsLoggedEvenAmongMany(t *testing.T) {
 	assert.False(t, ps.Remind("x", errors.New("a"), now))
 }
 
-func TestDifferentFailuresHaveDifferentCausesButRepeatsShareOne(t *testing.T) {
+func TestCauseOfDistinguishesDifferentErrorsButNotRepeats(t *testing.T) {
 	denied := func(topic string) error {
 		return fmt.Errorf("cannot start: %w", fmt.Errorf("%w: grant Read on topic %s", kafka.ErrTopicAuthorization, topic))
 	}

@@ -103,8 +103,8 @@ func TestSynchronousLoggingCountsLinesDroppedFromAFullQueue(t *testing.T) {
 	})
 }
 
-func TestSynchronousLogLineIsWrittenOnceAndLastWhileCloseFlushes(t *testing.T) {
-	for _, queued := range []int{0, 75, 500} { // Close gives up on most of the 500
+func TestSynchronousLogLineDuringCloseIsWrittenOnceAfterQueuedLines(t *testing.T) {
+	for _, queued := range []int{0, 75, 500} { // Close drops most of the 500 lines
 		synctest.Test(t, func(t *testing.T) {
 			log := slowLog{delay: FlushTimeout / 100}
 			l := log.logger()

@@ -43,7 +43,7 @@ func (w *writer) queued() []uint64 {
 	return seqs
 }
 
-func TestOutboxReplacesOnlyUnsentHeartbeatsAtItsEnd(t *testing.T) {
+func TestOutboxReplacesOnlyUnsentHeartbeatsAtTheEndOfTheQueue(t *testing.T) {
 	w := writer{Outbox: NewOutbox()}
 	w.heartbeat(1, false)
 	w.Take(1)
@@ -83,7 +83,7 @@ func TestOutboxSendsAllPartsToASlowBroker(t *testing.T) {
 	assert.Equal(t, []uint64{1, 2, 3, 10, 11, 12}, sent)
 }
 
-func TestOutboxKeepsQueuedHeartbeatsIfARejectedPartIsReplaced(t *testing.T) {
+func TestOutboxKeepsQueuedHeartbeatsWhenARejectedRecordIsRewritten(t *testing.T) {
 	w := writer{Outbox: NewOutbox()}
 	substitute := member.Append{Record: lease.Record{Kind: lease.KindHeartbeat}}
 	w.heartbeat(2, false)

@@ -185,7 +185,7 @@ func TestAReplayRefusesANewerProtocolVersion(t *testing.T) {
 	})
 }
 
-func TestGroupStateIsRestoredOnlyOnceItsLongestLeasePassesAfterAReset(t *testing.T) {
+func TestGroupStateIsRestoredNoSoonerThanTheLongestLeaseAfterAReset(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		e := newEnv(t)
 		short, long := e.NewFakeMember(1), e.NewFakeMember(2)

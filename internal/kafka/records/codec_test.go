@@ -129,7 +129,7 @@ func TestDeclaredSizesAreNotAllocated(t *testing.T) {
 	raw := b.build()
 	headers := batchSpec{records: numbered(1)}
 	rec := encodeRecord(headers.records[0])
-	many := binary.AppendVarint(rec[1:len(rec)-1], math.MaxInt32) // headers
+	many := binary.AppendVarint(rec[1:len(rec)-1], math.MaxInt32) // the record's header count
 	headers.records, headers.NumRecords = nil, 1
 	headers.trail = append(binary.AppendVarint(nil, int64(len(many))), many...)
 	rawHeaders := headers.build()

@@ -40,7 +40,7 @@ func TestSkippingACorruptBatchLosesNoGoodMessageWhicheverBitFlips(t *testing.T) 
 		records  []kmsg.Record
 		rest     []byte
 		nextGood int64
-		exactFor func(at int) bool // whether the result must be 80 if this byte is damaged
+		exactFor func(at int) bool // whether damage to this byte must be reported as the loss of exactly offsets 40 to 79
 	}{
 		"in the middle": {numbered(40), following(80), 80, func(at int) bool { return at >= atMagic }},
 		"at the end": {numbered(40), nil, 80, func(at int) bool {

@@ -341,7 +341,8 @@ func TestABadBatchIsAnErrorAndCanBeSkipped(t *testing.T) {
 	}
 }
 
-// A caller that fetches again from an Error's Next must make progress, even if the batch's whole header is wrong.
+// A caller that skips a bad batch fetches again from the offset in Error.Next. It must make progress,
+// even if the batch's whole header is wrong.
 func TestSkippingABadLastBatchAdvancesAtLeastOneOffset(t *testing.T) {
 	for name, change := range map[string]func([]byte){
 		"length too small": func(b []byte) { b[atLength+3] = 2 },

@@ -396,14 +396,14 @@ func TestAuditAllowsForRecordsThatRetentionHasDeleted(t *testing.T) {
 	s.progress("a", "t/0", e, 10)
 	require.True(t, s.last.Judged)
 	s.requireNoFindings()
-	s.progress("gone", "t/0", 1, 10) // this instance may have joined and ended in the truncated part
+	s.progress("gone", "t/0", 1, 10) // this instance may have joined and left in the records that retention deleted
 	s.requireNoFindings()
-	s.progress("b", "t/0", 1, 10) // b may have owned t/0 in the truncated part
+	s.progress("b", "t/0", 1, 10) // b may have claimed t/0 in the records that retention deleted
 	s.requireNoFindings()
 	s.progress("b", "t/0", s.next-1, 10)
 	s.requireFinding(TwoOwners, "never granted")
 	s.next += lease.EndedMemory
-	s.progress("gone", "t/0", 1, 10) // too late to come from an instance of the truncated part
+	s.progress("gone", "t/0", 1, 10) // too late to come from an instance whose Join retention deleted
 	s.requireFinding(Foreign, "has never joined")
 
 	noBase := newScript(t)
@@ -512,9 +512,10 @@ func TestBoundedMapEvictsTheOldestEntry(t *testing.T) {
 	assert.Len(t, m.values, 3)
 }
 
-// The audit remembers only a limited number of grants. An epoch that is older than all of them may
-// really have been granted to the author, so it must not produce a finding.
-func TestAuditAcceptsEpochsOfForgottenGrants(t *testing.T) {
+// The audit remembers only a limited number of granted claims, each by its epoch (the offset of the
+// record that granted it). A heartbeat with an epoch older than all of those may be valid, so the audit
+// must not report it.
+func TestAuditAcceptsHeartbeatsForClaimsTooOldToRemember(t *testing.T) {
 	s := newScript(t)
 	s.a.grants = newBoundedMap[grant, struct{}](4)
 	s.join("a", "b")

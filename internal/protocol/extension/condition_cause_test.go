@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestConditionCausesAndRatesKeepTheReleasedEncoding(t *testing.T) {
+func TestConditionCausesAndRatesAreEncodedAsInEarlierReleases(t *testing.T) {
 	conditions := []Condition{
 		{Key: key, Kind: ConditionRetrying, Cause: CauseOutage, Attempts: 3, Failing: 4},
 		{Key: key, Kind: ConditionDeadLettering, Cause: CauseCallback, Offset: -1, PerHour: 5, Percent: 100},
@@ -22,7 +22,7 @@ func TestConditionCausesAndRatesKeepTheReleasedEncoding(t *testing.T) {
 	assert.Equal(t, report.outline, NewConditionReport(conditions).outline)
 }
 
-func TestConditionOfAFailingBatchIsDecodedFromItsFlagOrItsText(t *testing.T) {
+func TestConditionDecoderRecognizesABatchFailureByFlagOrByText(t *testing.T) {
 	c := Condition{Key: key, Kind: ConditionRetrying, Batch: true, Reason: "why"}
 	const numbers, text = "\x03\x00\x00\x01\x00\x00\x00\x01t", "\x23it is one of a batch, for which why"
 	assert.Equal(t, "\x00\x86\x02"+numbers+text, NewConditionReport([]Condition{c}).body)

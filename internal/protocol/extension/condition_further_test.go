@@ -34,9 +34,9 @@ func TestFullConditionReportDropsAdditionalConditionsFirst(t *testing.T) {
 	assert.Equal(t, ConditionStalled, got[len(got)-1].Kind)
 }
 
-// A condition report is published immediately if its outline changes. The outline is the report without
-// its counters. It must still change when the number of failing messages reaches ManyMessages, because
-// the advice to the operator changes there.
+// A worker publishes its report of partition problems immediately if the report's outline changes. The
+// outline is the report without its counters. The outline must also change when the number of failing
+// messages reaches ManyMessages, because the operator then gets different advice.
 func TestConditionReportBecomesUrgentOnceManyMessagesFail(t *testing.T) {
 	outline := func(n int) string {
 		return NewConditionReport([]Condition{{Kind: ConditionRetrying, Failing: n}}).outline

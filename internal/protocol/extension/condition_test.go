@@ -20,7 +20,7 @@ func (g *group) conditionsOf(author byte) []Condition {
 	return conditions
 }
 
-func TestConditionIsClearedByACommitSeekLeaveOrEmptyReport(t *testing.T) {
+func TestPartitionConditionIsClearedByCommitSeekLeaveOrEmptyReport(t *testing.T) {
 	for name, end := range map[string]func(*group){
 		"empty report": func(g *group) { g.reportConditions(1) },
 		"committed":    (*group).progress,
@@ -56,7 +56,8 @@ func TestOnlyAPartitionsOwnerCanReportItsCondition(t *testing.T) {
 	assert.Len(t, g.conditions, 2)
 }
 
-func TestConditionReportKeepsTheMostSeriousAndCountsTheRest(t *testing.T) {
+// A report of partition problems has a size limit. It states how many conditions were left out.
+func TestFullConditionReportKeepsTheMostSeriousConditions(t *testing.T) {
 	all := make([]Condition, 10_000)
 	for i := range all {
 		all[i] = Condition{Key: lease.Key{Topic: "t", Partition: int32(i)}, Kind: ConditionUnread, Epoch: 1e8, Offset: 1e10, Since: 2e12}

@@ -41,7 +41,7 @@ func TestEachOperatorCommandHasItsName(t *testing.T) {
 	}
 }
 
-func TestOperatorControlsMayFillTheirLimitExactly(t *testing.T) {
+func TestStoredOperatorCommandsMayReachTheirSizeLimitExactly(t *testing.T) {
 	c := Control{Kind: Drain, Key: lease.Key{Topic: "t"}, Client: "cc", By: "byby", Reason: "reasoned"}
 	controls := Controls{size: 2<<20 - 64 - 15}
 	assert.True(t, controls.Fits(c))
@@ -49,7 +49,7 @@ func TestOperatorControlsMayFillTheirLimitExactly(t *testing.T) {
 	assert.False(t, controls.Fits(c))
 }
 
-func TestSnapshotShowsWhetherItRecordsOperatorControls(t *testing.T) {
+func TestHasControlsDetectsTheOperatorCommandSectionOfASnapshot(t *testing.T) {
 	for checkpoint, want := range map[string]bool{
 		"": false, "\x01\x01\x04": false, "\x04\x00": true, "\x04\x00\x63\x01x": true, "\x04\x00\x63\x02x": false, new(State).Checkpoint(): true,
 	} {
@@ -57,7 +57,9 @@ func TestSnapshotShowsWhetherItRecordsOperatorControls(t *testing.T) {
 	}
 }
 
-func TestLevel4JoinsAndOperatorCommandsNeedASnapshotCheckpoint(t *testing.T) {
+// A snapshot by a release below feature level 4 would lose operator commands. NeedsCheckpoint must
+// report those commands, and also the Join of a member at level 4.
+func TestOperatorCommandsNeedSnapshotsThatIncludeExtensionState(t *testing.T) {
 	needs := func(kind lease.Kind, level uint8, directive lease.DirectiveKind) bool {
 		return NeedsCheckpoint(&lease.Record{Kind: kind, Join: lease.Join{MaxVersion: level}, Directive: lease.Directive{Kind: directive}})
 	}
@@ -67,7 +69,8 @@ func TestLevel4JoinsAndOperatorCommandsNeedASnapshotCheckpoint(t *testing.T) {
 	assert.False(t, needs(lease.KindDirective, 4, Pause-1))
 }
 
-func TestLoadingASnapshotIgnoresOutOfOrderAndFutureControls(t *testing.T) {
+// The offsets of the commands must increase, and must not be beyond the group's last record.
+func TestLoadingASnapshotIgnoresOperatorCommandsWithInvalidOffsets(t *testing.T) {
 	g := newGroup() // its last record is at offset 2
 	drain := func(client string, at int64) Control { return Control{Kind: Drain, Client: client, At: at} }
 	list := []Control{drain("a", 1), drain("b", 1), drain("c", 2), drain("d", 1)}

@@ -83,7 +83,7 @@ func TestTheLast32OperatorCommandsAreRemembered(t *testing.T) {
 	assert.True(t, g.Controls().Empty(), "a Resume must be kept only if its topic is paused")
 }
 
-func TestPausesAndSkipsRestrictTheirPartitionAndItsTopic(t *testing.T) {
+func TestPauseOrSkipOfAPartitionAlsoRestrictsAWholeTopicClaim(t *testing.T) {
 	seek := lease.Directive{Kind: lease.Seek, Key: key, Epoch: lease.NoEpoch}
 	for kind, undo := range map[lease.DirectiveKind]lease.Directive{Pause: controlOf(Resume, 0).Directive(), Skip: seek} {
 		g := newControlledGroup()
@@ -116,7 +116,8 @@ func TestSkipStatusShowsThatACommitHasPassedItsMessage(t *testing.T) {
 	assert.Equal(t, Effect{Recorded: true, Passed: true}, g.effectOf(skip))
 }
 
-func TestTopicPauseStatusListsAwaitedAndTooOldMembers(t *testing.T) {
+// The status separates members that have yet to acknowledge the pause from those too old to support it.
+func TestTopicPauseStatusListsMembersThatHaveNotPaused(t *testing.T) {
 	g := newControlledGroup()
 	unwritten := controlOf(Pause, lease.WholeTopic)
 	pause := g.command(unwritten)
@@ -172,7 +173,9 @@ func TestDrainStatusListsWhichPartitionsMoveAndWhichStay(t *testing.T) {
 	assert.Equal(t, Effect{Recorded: true, Staying: []Staying{{t0, StaysParked}, {t1, StaysParked}}}, effect(drain, spareWorker))
 }
 
-func TestAuthorNeedNotAcknowledgeItsCommandUnlessItDrainsItself(t *testing.T) {
+// Members acknowledge an operator command, except for the member that wrote it. That member must
+// acknowledge only a Drain of its own client ID.
+func TestOperatorCommandNeedsNoAcknowledgementFromItsAuthor(t *testing.T) {
 	g := newControlledGroup()
 	acknowledged := func(member byte, c Control) bool {
 		return g.controls.Acknowledged(g.world.Instance(lease.InstanceID{member}), c.At)
@@ -184,7 +187,7 @@ func TestAuthorNeedNotAcknowledgeItsCommandUnlessItDrainsItself(t *testing.T) {
 	assert.False(t, acknowledged(newWorker, pause), "a member cannot acknowledge the offset of the acknowledgement itself")
 }
 
-func TestViolationsListTheControlsThatOldMembersIgnore(t *testing.T) {
+func TestViolationsListOperatorCommandsThatOldReleasesIgnore(t *testing.T) {
 	g := newControlledGroup()
 	old := lease.InstanceID{oldWorker}
 	g.command(controlOf(Pause, 0))

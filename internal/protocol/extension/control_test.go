@@ -42,7 +42,7 @@ func TestLastPauseOrResumeOfAPartitionWins(t *testing.T) {
 	}
 }
 
-func TestSkipLastsUntilACommitPassesItOrASeek(t *testing.T) {
+func TestSkipCommandIsRemovedByASeekOrByACommitPastItsMessage(t *testing.T) {
 	g := newGroup()
 	skip := func(offsets ...int64) {
 		for _, offset := range offsets {
@@ -68,7 +68,7 @@ func TestSkipLastsUntilACommitPassesItOrASeek(t *testing.T) {
 	}
 }
 
-func TestControlsAreBoundedAndMalformedOnesIgnored(t *testing.T) {
+func TestMalformedOrExcessOperatorCommandsAreIgnored(t *testing.T) {
 	g := newGroup()
 	cut, long := controlOf(Pause, 0).Directive(), controlOf(Pause, 0)
 	cut.Body, long.Reason = cut.Body[:len(cut.Body)-1], strings.Repeat("r", MaxReason+1)
@@ -86,7 +86,7 @@ func TestControlsAreBoundedAndMalformedOnesIgnored(t *testing.T) {
 	assert.True(t, g.controls.Fits(long))
 }
 
-func TestACommandIsInEffectOnceItsOwnersAcknowledgeIt(t *testing.T) {
+func TestPauseIsCompleteOnceThePartitionOwnerAcknowledges(t *testing.T) {
 	g := newGroup()
 	c := controlOf(Pause, 1)
 	effect := func(c Control) Effect { return g.controls.Effect(g.world, c, nil) }

@@ -18,7 +18,8 @@ func discardOf(letters ...Letter) *Discard {
 	return d
 }
 
-func TestDiscardCoversOnlyItsDeadLettersAndEmptyOffsetsBeforeThem(t *testing.T) {
+// A discard also covers the offsets without a message that directly precede a chosen dead letter.
+func TestDeadLetterDiscardCoversOnlyTheChosenDeadLetters(t *testing.T) {
 	g := replayGroup()
 	afterGap := letterAt(6)
 	afterGap.Gap = 2

@@ -54,7 +54,8 @@ func (g *group) progress() {
 	}})
 }
 
-func TestTopicStaysMarkedAsBeingConsumedAfterACrashButNotALeave(t *testing.T) {
+// The topic no longer counts as being consumed if its only owner leaves the group cleanly.
+func TestTopicCountsAsBeingConsumedAfterItsOwnerCrashes(t *testing.T) {
 	g := newGroup()
 	require.False(t, g.Consuming("t"), "a claim alone must not set the mark, since the worker may be on standby")
 	g.progress()

@@ -19,7 +19,8 @@ var (
 	wholeTopic = lease.Key{Topic: "t", Partition: lease.WholeTopic}
 )
 
-// newRangesGroup returns a group in which owner holds claimed, and has recorded the finished ranges "r" for t/0.
+// newRangesGroup returns a group of three members. The member with the ID owner has claimed the given
+// partition or topic, and has recorded the placeholder "r" as the finished ranges of t/0.
 func newRangesGroup(claimed lease.Key) *group {
 	g := &group{world: lease.NewWorld(lease.TopicID{}), seq: map[byte]uint64{}}
 	g.join(owner, "a", Level)

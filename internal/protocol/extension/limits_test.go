@@ -32,7 +32,7 @@ func TestCheckpointOmitsASectionThatDoesNotFit(t *testing.T) {
 	assert.Greater(t, len(appendSection(before, sectionStrays, section[1:])), 256<<10)
 }
 
-func TestReportOfManyStrayCommitsIsSplitAmongDirectives(t *testing.T) {
+func TestLargeReportOfCommitsByOtherKafkaClientsIsSplit(t *testing.T) {
 	assert.Len(t, StrayDirectives(lease.StraysSeen, "t", make([]Stray, 8192)), 1)
 	assert.Len(t, StrayDirectives(lease.StraysSeen, "t", make([]Stray, 8193)), 2)
 
@@ -103,7 +103,8 @@ func TestMalformedConditionReportsCountAsEmpty(t *testing.T) {
 	}
 }
 
-func TestConditionsAreSortedAndEndWhenTheirMessageIsCommitted(t *testing.T) {
+// The test also checks that a member's conditions are returned in partition order.
+func TestPartitionConditionEndsWhenItsMessageIsCommitted(t *testing.T) {
 	g := newGroup()
 	g.progress() // to offset 5
 	second := Condition{Key: lease.Key{Topic: "t", Partition: 1}, Kind: ConditionFailed, Epoch: g.world.Last() + 1}
@@ -126,7 +127,7 @@ func TestConditionsAreSortedAndEndWhenTheirMessageIsCommitted(t *testing.T) {
 	assert.Zero(t, omitted)
 }
 
-func TestConditionReportsAreDelayedForCounterChangesAndBursts(t *testing.T) {
+func TestConditionReportsAreDelayedIfFrequentOrIfOnlyCountersChange(t *testing.T) {
 	g := newGroup()
 	var p ConditionPublisher
 	writes := func(offset int64, attempts int, now time.Duration, arrives bool) bool {
@@ -178,7 +179,7 @@ func TestStallThresholdIsCappedAndForgetsOldWaits(t *testing.T) {
 	assert.Equal(t, 40*time.Second, threshold.At(now))
 }
 
-func TestFullTableOfStrayCommitsStillTakesUpdates(t *testing.T) {
+func TestFullTableOfCommitsByOtherKafkaClientsStillAcceptsUpdates(t *testing.T) {
 	s := State{strays: make(map[lease.Key]Stray, lease.MaxKeys)}
 	for p := range int32(lease.MaxKeys) {
 		s.strays[lease.Key{Topic: "t", Partition: p}] = Stray{}

@@ -54,7 +54,8 @@ func TestLoadIsTakenOnlyFromWellFormedReportsOfTheOwner(t *testing.T) {
 	assert.EqualValues(t, 1, g.Demand(loadKey).Rate)
 }
 
-func TestLoadDataIsDroppedIfItsLastReporterLeavesOrAtAnOldSnapshot(t *testing.T) {
+// The group's load data is also dropped when a member of an old release announces a snapshot.
+func TestLoadDataIsDroppedWhenTheLastReportingMemberLeaves(t *testing.T) {
 	announceSnapshot := lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{Announces: true}}
 	for author, rec := range map[byte]lease.Record{1: {Kind: lease.KindLeave}, 2: announceSnapshot} {
 		g := newLoadGroup()

@@ -19,7 +19,7 @@ type loadHistory struct {
 	*group
 	random  *rand.Rand
 	keys    []lease.Key
-	figures map[lease.Key]*LoadFigure // Cost is for a member with a slowness of 100%
+	figures map[lease.Key]*LoadFigure // each Cost is the handler time on a member of normal speed
 	workers []*reportingWorker
 	lastID  byte
 	copies  []*State // further states to which each record is applied
@@ -97,8 +97,8 @@ func (h *loadHistory) report(w *reportingWorker) {
 	h.write(w.id, lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{LoadReport: EncodeLoad(loads)}})
 }
 
-// step writes one random record or event. That is usually a load report. With a chance of one in calm,
-// it changes an owner, a member or a load instead.
+// step writes one random record or event, usually a load report. On average once in every calm steps,
+// it changes an owner, a member or a partition's load instead.
 func (h *loadHistory) step(now, calm int) {
 	r := h.random
 	w, k := h.workers[r.IntN(len(h.workers))], h.keys[r.IntN(len(h.keys))]
@@ -146,7 +146,8 @@ func (h *loadHistory) step(now, calm int) {
 	}
 }
 
-// describe encodes everything that a level 4 assignment can read from s, and the load section of its checkpoint.
+// describe encodes all the load data in s that the assignment reads at feature level 4, together with
+// the load section that a snapshot of s would have.
 func (h *loadHistory) describe(s *State) []byte {
 	round := s.LoadRound()
 	b := appendUints(s.load.section(), round.Start, bitOf(round.Changed), bitOf(round.Moved))
@@ -229,7 +230,7 @@ func TestLoadTableIsBounded(t *testing.T) {
 	assert.Len(t, table.origins, 65_536)
 }
 
-func TestLoadThatDoesNotFitIsLeftOut(t *testing.T) {
+func TestLoadDataBeyondTheSizeLimitsIsDropped(t *testing.T) {
 	g, beyond := newGroup(), lease.Key{Topic: "t", Partition: 70_000}
 	g.join(3, "c", levelFleet)
 	g.claim(1, beyond)

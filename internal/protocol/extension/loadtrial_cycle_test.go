@@ -55,7 +55,9 @@ func TestSlowMemberTrialMeasuresOnlyUnpausedPartitionsWithTraffic(t *testing.T) 
 	assert.Zero(t, evidence(LoadFigure{Rate: 250, Cost: 1, Paused: true}, previous))
 }
 
-func TestSlowMemberTrialAdvancesWithReportsAndEndsAtAnOldSnapshot(t *testing.T) {
+// A trial gives work to a slow member, to measure whether it has recovered. A snapshot by a member of
+// an old release ends the trial.
+func TestSlowMemberRecoveryTrialAdvancesWithLoadReports(t *testing.T) {
 	const fast, slow, level4 = 1, 2, 3
 	g := &group{world: lease.NewWorld(lease.TopicID{}), seq: map[byte]uint64{}}
 	g.join(fast, "fast", 5)

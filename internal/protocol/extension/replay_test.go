@@ -53,7 +53,7 @@ func pendingLetters(r *Replays) (offsets []int64) {
 	return offsets
 }
 
-func TestDeadLetterReplayCountsOnlyTheOwnersFirstOutcome(t *testing.T) {
+func TestDeadLetterReplayKeepsTheFirstOutcomeThatTheOwnerReports(t *testing.T) {
 	g := replayGroup()
 	request := requestOf(7, 0, 8).Directive()
 	g.writeDirectives(3, request, outcomesOf(7, ReplayHandled))

@@ -36,8 +36,9 @@ func announcement() lease.Record {
 }
 
 // A restoring Seek moves a partition to an offset that the application has stored. Unlike an ordinary
-// Seek, it keeps skips and crash blames, and brings back those that the committed offset had passed.
-func TestRestoringSeekKeepsSkipsAndCrashBlames(t *testing.T) {
+// Seek, it keeps the operator's skips and the record of which messages were blamed for crashes. It also
+// brings back the skips and blames that were removed when the committed offset passed their messages.
+func TestSeekToAStoredOffsetKeepsSkipsAndCrashBlames(t *testing.T) {
 	for _, claimed := range []lease.Key{key, wholeTopic} {
 		g := newCrashGroup(claimed)
 		g.blameOffset7(false)
@@ -65,7 +66,7 @@ func TestRestoringSeekKeepsSkipsAndCrashBlames(t *testing.T) {
 	}
 }
 
-func TestCrashCountResetsOnlyOnNewCommitsAfterARestoringSeek(t *testing.T) {
+func TestCrashCountIsNotResetByRepeatedCommitsAfterASeekToAStoredOffset(t *testing.T) {
 	g := newCrashGroup(key)
 	g.commit(50)
 	g.crash(false)
@@ -89,9 +90,10 @@ func TestOnlyTheOwnerCanReportThatDeliveryResumedAfterACrash(t *testing.T) {
 	assert.False(t, g.HasInterruptions())
 }
 
-// A notice names a member that is too old for restoring Seeks. It appears only while such a Seek keeps
-// a skip or a crash blame that this member would drop.
-func TestNoticeNamesAMemberTooOldForRestoringSeeks(t *testing.T) {
+// A Seek to an offset that the application has stored keeps skips and crash blames, but members of
+// older releases drop them. A notice names such a member, but only while there is a skip or a blame
+// that it would drop.
+func TestNoticeNamesAMemberTooOldForSeeksToStoredOffsets(t *testing.T) {
 	const older = 9
 	for name, prepare := range map[string]func(*crashGroup){
 		"a blame": func(g *crashGroup) { g.blameOffset7(false) },
@@ -120,7 +122,7 @@ func TestNoticeNamesAMemberTooOldForRestoringSeeks(t *testing.T) {
 	}
 }
 
-// withoutLevel6 removes the sections that a reader of level 5 skips.
+// withoutLevel6 removes the snapshot sections that feature level 6 added, which older releases skip.
 func withoutLevel6(checkpoint string) string {
 	var b []byte
 	for r := (reader{rest: []byte(checkpoint)}); len(r.rest) > 0; {
@@ -132,10 +134,10 @@ func withoutLevel6(checkpoint string) string {
 	return string(b)
 }
 
-// A level 5 reader is modelled as one that sees no body in a Seek. Its snapshots must agree with those
-// of level 6 in every section that it knows. Readers must also agree whichever snapshot they start
-// from.
-func TestLevel5And6ReadersAgreeAcrossRestoringSeeks(t *testing.T) {
+// The test models a release of feature level 5 as a reader that ignores the body of a Seek. Its
+// snapshots must agree with those of level 6 in every section that both know. Readers must also agree
+// whichever snapshot they start from.
+func TestOldAndNewReleasesAgreeAfterSeeksToStoredOffsets(t *testing.T) {
 	const older = 9
 	for seed := range rounds.Count(300, 40) {
 		rng := rand.New(rand.NewPCG(seed, 0))
@@ -179,7 +181,7 @@ func TestLevel5And6ReadersAgreeAcrossRestoringSeeks(t *testing.T) {
 	}
 }
 
-func TestHistoryOfPassedSkipsAndBlamesIsBounded(t *testing.T) {
+func TestHistoryOfSkipsAndCrashBlamesBelowTheCommittedOffsetIsBounded(t *testing.T) {
 	g := newCrashGroup(key)
 	for offset := int64(3900); offset < 5000; offset++ {
 		g.writeDirectives(peer, Control{Kind: Skip, Key: key, TopicID: topicID, Offset: offset, Reason: strings.Repeat("x", MaxReason)}.Directive())

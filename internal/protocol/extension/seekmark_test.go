@@ -10,7 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestSeekMarksNameTheLastSeekOfEachPartition(t *testing.T) {
+func TestLastSeekOfEachPartitionIsRemembered(t *testing.T) {
 	g, other := newRangesGroup(wholeTopic), lease.Key{Topic: key.Topic, Partition: 1}
 	assert.Zero(t, g.SeekMark(key))
 	g.seek(key, 0, lease.NoEpoch)
@@ -34,7 +34,7 @@ func TestSeekMarksNameTheLastSeekOfEachPartition(t *testing.T) {
 	assert.Zero(t, empty.SeekMark(key), "an empty world state has no Seek whose mark could have been lost")
 }
 
-func TestAnOlderSnapshotLosesSeekMarksForEveryReader(t *testing.T) {
+func TestSnapshotByAnOldReleaseMakesEveryReaderForgetPastSeeks(t *testing.T) {
 	const worker, older = 8, 9
 	held := lease.Key{Topic: "held"}
 	for _, level := range []uint8{2, 3, 4} {
@@ -57,7 +57,7 @@ func TestAnOlderSnapshotLosesSeekMarksForEveryReader(t *testing.T) {
 	}
 }
 
-func TestSeekMarksAreBoundedAndNeverTooLow(t *testing.T) {
+func TestTableOfPastSeeksIsBoundedAndNeverReportsASeekAsTooEarly(t *testing.T) {
 	var s State
 	name := func(i int64) lease.Key { return lease.Key{Topic: fmt.Sprint(strings.Repeat("t", 240), i)} }
 	const n = 10_000

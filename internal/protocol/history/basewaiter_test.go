@@ -72,7 +72,8 @@ func TestBaseWaiterProbesForASnapshotEverySecond(t *testing.T) {
 	}
 }
 
-// This is rule a of "Finding a base" in docs/contributing/protocol.md §7.
+// A joining worker that finds no snapshot may restart an idle group's history with a Base record. This
+// is rule a of "Finding a base" in docs/contributing/protocol.md §7.
 func TestBaseWaiterWritesABaseIfTheGroupIsIdleForAnHour(t *testing.T) {
 	for _, c := range []struct {
 		name       string
@@ -104,8 +105,10 @@ func TestBaseWaiterWritesABaseIfTheGroupIsIdleForAnHour(t *testing.T) {
 	assert.Empty(t, s.tick(), "a late record of the group must prevent the Base too")
 }
 
-// This is rule b of "Finding a base" in docs/contributing/protocol.md §7. The 30 seconds are log-live
-// time: time in which the waiter's own Probes show that the coordination topic is available.
+// A joining worker that finds no snapshot restarts the group's history with a Base record if the group
+// stays silent for 30 seconds. Time counts only while the worker reads its own Probe records back,
+// which shows that the coordination topic is available. This is rule b of "Finding a base" in
+// docs/contributing/protocol.md §7.
 func TestBaseWaiterWritesABaseAfter30SecondsOfSilence(t *testing.T) {
 	s := newWaiterEnv(t)
 	assert.Empty(t, s.pass(29*time.Second))

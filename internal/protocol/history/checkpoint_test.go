@@ -38,7 +38,7 @@ func (s *shard) oldSnapshot() (upto int64) {
 	return upto
 }
 
-func TestReadersReplayThroughOldSnapshots(t *testing.T) {
+func TestReplayPrefersToStartBeforeSnapshotsWrittenByOldReleases(t *testing.T) {
 	s := newMixedShard(t)
 	s.oldSnapshot()
 	base, _ := s.scan(0).Base()
@@ -72,7 +72,7 @@ func TestAGroupOfOldMembersStartsFromItsNewestSnapshot(t *testing.T) {
 	}
 }
 
-func TestJoiningWorkerRequestsASnapshotWithACheckpointForOneTTL(t *testing.T) {
+func TestJoiningWorkerWaitsOneTTLForASnapshotWithExtensionState(t *testing.T) {
 	s := newMixedShard(t)
 	from := s.oldSnapshot()
 	b := NewBaseWaiter(s.scan(from), s.next-1, 7, 0)
@@ -104,7 +104,7 @@ func TestSnapshotStaysDueUntilOneWithACheckpointArrives(t *testing.T) {
 		"late start": func(s *shard) time.Duration {
 			base, _ := s.scan(0).Base()
 			s.log = s.follow(base)
-			s.next += snapshotAge.Milliseconds() // timestamps follow offsets
+			s.next += snapshotAge.Milliseconds() // in this test, each offset adds a millisecond to the timestamp
 			s.join("later")
 			return 0
 		},

@@ -146,7 +146,8 @@ func TestBaseWaiterCloneIsEqualAndIndependent(t *testing.T) {
 	assert.Equal(t, s.b, whole, "the original must be unchanged")
 }
 
-func TestFlagThatAHistoryIsBeingRereadIsSetClonedAndCleared(t *testing.T) {
+// The flag is set while the group's history is being read again to verify it.
+func TestDoubtedFlagOfAGroupHistoryCanBeSetClonedAndCleared(t *testing.T) {
 	l := newShard(t).log
 	assert.False(t, l.Doubted())
 	l.Doubt(true)

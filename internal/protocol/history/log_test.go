@@ -331,7 +331,7 @@ func TestResetForgetsTheRollingHashesOfEarlierOffsets(t *testing.T) {
 	assert.False(t, ok)
 }
 
-func TestOldestRollingHashIsForgottenEvenIfTheNewestSharesItsBucket(t *testing.T) {
+func TestRollingHashTableEvictsTheOldestEntryDespiteABucketCollision(t *testing.T) {
 	var r ring
 	for o := range int64(ringSize) {
 		r.add(o, uint64(o))

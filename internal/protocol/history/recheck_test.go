@@ -9,8 +9,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// reread reads the shard a second time, from base b, into a Recheck of l. change may modify each entry,
-// or return false to drop it.
+// reread reads the shard a second time, starting from the given base, and returns the Recheck that
+// compares this reading with the Log. The change function may modify each entry, or return false to
+// drop it.
 func (s *shard) reread(l *Log, b Base, change func(*entry) bool) *Recheck {
 	r := l.Recheck(b)
 	for _, e := range s.entries {
@@ -80,8 +81,9 @@ func TestNewRecordsMayBeAppliedWhileAHistoryIsReread(t *testing.T) {
 	assert.True(t, same && reached)
 }
 
-// If the Log stops taking records, the Recheck is compared with it at the Log's last offset, however
-// much further the Recheck reads.
+// A Recheck is a second reading of a group's history, which verifies the first (the Log). If the Log
+// receives no more records, the two are compared at the Log's last offset, however much further the
+// Recheck reads.
 func TestRereadingAHistoryMayGoPastTheLastAppliedOffset(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
@@ -102,8 +104,9 @@ func TestRereadingAHistoryMayGoPastTheLastAppliedOffset(t *testing.T) {
 	}
 }
 
-// The Recheck starts from a base that is ahead of the Log. When the Log gets there, the two differ if
-// the Log has another hash at the base's offset, or no record at all.
+// A second reading of the history (a Recheck) starts from a snapshot that the first reading (the Log)
+// has not reached. When the Log reaches that offset, the two differ if the Log has another hash there,
+// or no record at all.
 func TestRereadingFromANewerBaseDetectsAWrongOrMissingHash(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
@@ -149,8 +152,9 @@ func TestRereadingFromANewerBaseWaitsForTheLiveReaderToCatchUp(t *testing.T) {
 	assert.True(t, same && reached, "two empty histories must match")
 }
 
-// Retention may have removed every base. A reader that has applied records which the brokers have since
-// lost must still detect that, so RecheckFrom starts from a hash that the Log remembers.
+// Retention may have removed every snapshot from which the history could be read again. A reader must
+// still detect that the brokers have lost records which it applied, so RecheckFrom starts from a hash
+// that the Log remembers.
 func TestRereadingWithoutABaseStartsFromARememberedHash(t *testing.T) {
 	s := newShard(t)
 	s.join("a")

@@ -11,8 +11,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// joinRefreshers adds one member for each letter. These members are recent enough to refresh an old
-// base, by writing a snapshot.
+// joinRefreshers adds one member for each letter. These members run a release that writes a new
+// snapshot when the latest one gets old.
 func (s *shard) joinRefreshers(letters string) {
 	for name := range strings.SplitSeq(letters, "") {
 		s.write(name, lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: name, MaxVersion: extension.Level, KeepsSurplus: true}})
@@ -21,7 +21,7 @@ func (s *shard) joinRefreshers(letters string) {
 
 type turns map[string]time.Duration
 
-// turns returns how long each member in the refresh queue must still wait before it announces a snapshot.
+// turns returns how long each member that is in line to write a snapshot must still wait before it announces one.
 func (s *shard) turns(now time.Duration) turns {
 	waits := turns{}
 	for name := range s.seqs {
@@ -35,7 +35,7 @@ func (s *shard) turns(now time.Duration) turns {
 func TestFirstMembersToJoinTakeTurnsWritingAnOverdueSnapshot(t *testing.T) {
 	s := newShard(t)
 	s.joinRefreshers("x")
-	s.next = snapshotAge.Milliseconds() // timestamps follow offsets
+	s.next = snapshotAge.Milliseconds() // in this test, each offset adds a millisecond to the timestamp
 	s.joinRefreshers("y")
 	assert.Empty(t, s.turns(0), "the base is just young enough")
 

@@ -91,8 +91,8 @@ func TestScanAcceptsInterleavedAndDuplicateChunks(t *testing.T) {
 	assertSameWorldAndHash(t, s.log, s.follow(b))
 }
 
-// A snapshot is not a base if it cannot be parsed, or if its world state does not show that its author
-// wrote the announcement at Upto.
+// A replay cannot start from a snapshot that cannot be parsed. Nor can it if the snapshot's world state
+// does not show that the snapshot's author announced it at the stated offset (Upto).
 func TestScanRejectsMalformedAndInconsistentSnapshots(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
@@ -123,10 +123,11 @@ func TestScanRejectsMalformedAndInconsistentSnapshots(t *testing.T) {
 	assert.False(t, try(func(r *lease.Record) { r.Snapshot.Chunk, r.Snapshot.Upto = later, at }), "Upto is not the offset of the author's heartbeat")
 }
 
-func TestScanUsesABaseRecordOnlyIfItReadAllThatTheAuthorHadNot(t *testing.T) {
+// A Base record states the highest offset that its author had read. The Scan must have read every later offset.
+func TestScanAcceptsABaseRecordOnlyAfterReadingEnoughToValidateIt(t *testing.T) {
 	s := newShard(t)
-	s.foreign() // 0
-	s.foreign() // 1
+	s.foreign() // offset 0
+	s.foreign() // offset 1
 	s.next = 10
 	o := s.base(5)
 	require.Equal(t, lease.Rebased, s.events[0].Kind)
@@ -143,10 +144,10 @@ func TestScanUsesABaseRecordOnlyIfItReadAllThatTheAuthorHadNot(t *testing.T) {
 	}
 }
 
-func TestScanRejectsABaseWithInvalidSeenOrTokenBase(t *testing.T) {
+func TestScanRejectsABaseRecordWithInvalidFields(t *testing.T) {
 	s := newShard(t)
 	s.next = 3
-	s.foreign() // 3
+	s.foreign() // offset 3
 	s.probe()   // offset 4; a Probe does not count as a record of the group
 	o := s.base(2)
 	_, ok := s.scan(1).Base()

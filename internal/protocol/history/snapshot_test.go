@@ -196,7 +196,7 @@ func TestBaseCancelsAnnouncedSnapshots(t *testing.T) {
 	assert.False(t, s.log.SnapshotDue(0))
 }
 
-func TestABaseCountsAsASnapshot(t *testing.T) {
+func TestBaseRecordResetsWhenTheNextSnapshotIsDue(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	assert.False(t, s.log.SnapshotDue(0))
@@ -223,9 +223,9 @@ func TestBaseDiscardsIncompleteSnapshots(t *testing.T) {
 	assert.Zero(t, s.log.snapshots.chunks.pending)
 }
 
-// The k-th member in line announces a snapshot k heartbeats after it became due. That time starts at
-// the first call that finds it due, whether of SnapshotDue or of SnapshotOverdue.
-func TestSnapshotOverdueCountsFromWhenItWasFirstFoundDue(t *testing.T) {
+// Members take turns to write an overdue snapshot, one heartbeat interval apart. The intervals count
+// from the first call of SnapshotDue or SnapshotOverdue that finds the snapshot due.
+func TestSnapshotOverdueCountsFromTheFirstCallThatFindsASnapshotDue(t *testing.T) {
 	s := newShard(t)
 	s.join("a")
 	s.probe()

@@ -10,7 +10,8 @@ import (
 
 // These tests cover steps 1 to 3 and 6 of docs/contributing/protocol.md §5: which authors' records are accepted.
 
-func TestEndedOrParkedAuthorIsIgnored(t *testing.T) {
+// Records are also ignored if their author is parked: it has left, but its partitions are reserved for its client ID.
+func TestRecordsFromAMemberThatHasLeftAreIgnored(t *testing.T) {
 	s := newScript(t)
 	s.join("ended", "parked", "b")
 	e := s.claim("parked", "t/0")
@@ -33,7 +34,7 @@ func TestEndedOrParkedAuthorIsIgnored(t *testing.T) {
 	s.holds("parked", "t/0", e)
 }
 
-func TestUnknownAuthorMustStartWithAJoinOfSeq1(t *testing.T) {
+func TestFirstRecordOfAnInstanceMustBeAJoinWithSequenceNumber1(t *testing.T) {
 	for kind := KindJoin; kind <= KindDirective; kind++ {
 		s := newScript(t)
 		rec := join("client")
@@ -97,7 +98,7 @@ func TestRecordWithARepeatedOrLowerSequenceNumberIsIgnored(t *testing.T) {
 	s.holds("a", "t/0", e)
 }
 
-func TestEveryAcceptedRecordRenewsItsAuthor(t *testing.T) {
+func TestEveryAcceptedRecordRenewsTheLeaseOfItsAuthor(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "b")
 	for _, rec := range []Record{
@@ -113,8 +114,9 @@ func TestEveryAcceptedRecordRenewsItsAuthor(t *testing.T) {
 	}
 }
 
-// A token base of 2^62 or more, a seq more than 2^32 above the last, and other invalid values make a
-// record malformed (docs/contributing/protocol.md §3).
+// A record is malformed if it has an invalid value, such as a base for fencing tokens of 2^62 or more,
+// or a sequence number more than 2^32 above its author's previous one (docs/contributing/protocol.md
+// §3).
 func TestRecordsWithInvalidValuesAreMalformed(t *testing.T) {
 	s := newScript(t)
 	for _, base := range []int64{1 << 62, math.MaxInt64, -1} {
@@ -159,8 +161,9 @@ func TestRecordsWithInvalidValuesAreMalformed(t *testing.T) {
 	}
 }
 
-// A record in a newer wire version is reported, but not applied, if its author is alive. From any other
-// author it is foreign (docs/contributing/protocol.md §3).
+// A record in a newer wire version is reported, but not applied, if its author is a current member.
+// From any other author, it is treated as written by another program (docs/contributing/protocol.md
+// §3).
 func TestNewerWireVersionIsReportedButNotApplied(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "left", "parked")
@@ -183,7 +186,7 @@ func TestNewerWireVersionIsReportedButNotApplied(t *testing.T) {
 
 // No instance may write a version above the lowest that an alive instance supports
 // (docs/contributing/protocol.md §3).
-func TestWireVersionIsTheLowestOfTheAliveInstances(t *testing.T) {
+func TestWireVersionIsTheNewestThatEveryMemberSupports(t *testing.T) {
 	s := newScript(t)
 	with := func(v uint8) Record {
 		rec := join("client")
@@ -217,8 +220,8 @@ func TestEndedInstancesAreForgotten65536OffsetsLater(t *testing.T) {
 	s.ignored(AuthorEnded)
 	s.status("a", Ended)
 
-	// The first record beyond that distance still finds the ended instance, because Apply checks the
-	// author before it forgets instances.
+	// The instance that left is now due to be forgotten. It is still recognized for this one record,
+	// because Apply checks a record's author before it forgets old instances.
 	s.writeSeq("a", 1, join("client"))
 	s.ignored(AuthorEnded)
 	assert.Nil(t, s.w.Instance(id("a")))

@@ -7,8 +7,10 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// These tests cover Base records (docs/contributing/protocol.md §7). A Base is valid only if
-// world.last <= seen < its own offset. A valid Base empties the world state and sets its token base.
+// These tests cover Base records, which restart a group's history (docs/contributing/protocol.md §7).
+// A Base states the highest offset that its author had read. That offset must be below the Base's own,
+// and not below the group's previous record. A valid Base empties the world state, and sets the number
+// from which fencing tokens count.
 
 func TestBaseIsValidOnlyIfItsAuthorReadEveryEarlierRecord(t *testing.T) {
 	for _, c := range []struct {
@@ -34,7 +36,8 @@ func TestBaseIsValidOnlyIfItsAuthorReadEveryEarlierRecord(t *testing.T) {
 	assert.Equal(t, "rebased", describeEvent(s.last[0]), "a Base must be valid in an empty coordination topic")
 }
 
-func TestValidBaseEmptiesTheWorldAndSetsTheTokenBase(t *testing.T) {
+// The Base also sets the token base, the number from which fencing tokens count.
+func TestValidBaseRecordEmptiesTheWorldState(t *testing.T) {
 	s := newScript(t)
 	rec := subscribe("client", TopicInterest{"t", 4, 0})
 	rec.Join.TokenBase = 5
@@ -64,7 +67,7 @@ func TestValidBaseEmptiesTheWorldAndSetsTheTokenBase(t *testing.T) {
 	assert.EqualValues(t, 9, s.w.TokenBase())
 }
 
-func TestFirstJoinSetsTheTokenBaseIfTheBaseRecordHasNone(t *testing.T) {
+func TestFirstJoinSetsTheFencingTokenBaseIfTheBaseRecordDidNot(t *testing.T) {
 	s := newScript(t)
 	s.base(-1, 0)
 	rec := join("client")

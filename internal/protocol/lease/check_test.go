@@ -35,7 +35,8 @@ func checkWorld(w *World) error {
 	return nil
 }
 
-// checkOwners checks that no partition has two owners (S2), and that all query methods agree with each other.
+// checkOwners checks that no partition has two owners (invariant S2), and that all query methods agree
+// with each other.
 func checkOwners(w *World) error {
 	if err := checkCounts(w); err != nil {
 		return err

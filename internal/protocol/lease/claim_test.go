@@ -9,7 +9,7 @@ import (
 
 // These tests cover "Claim" in docs/contributing/protocol.md §5. A key is a partition or a whole topic.
 
-func TestClaimGrantsFreePartitionsWithItsOffsetAsEpoch(t *testing.T) {
+func TestClaimGrantsFreePartitionsWithTheRecordOffsetAsEpoch(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "b")
 	e := s.claim("a", "t/0", "u")
@@ -66,13 +66,13 @@ func TestClaimAppliesItsEntriesInOrder(t *testing.T) {
 		"granted a u/0 @101", "refused a u by a: held by other", "held a u/0 @101")
 }
 
-func TestClaimOfAParkedPartitionNeedsTheSameClientID(t *testing.T) {
+func TestPartitionReservedForARestartNeedsTheSameClientIDToClaim(t *testing.T) {
 	s := newScript(t)
 	s.joinAs("old", "client")
 	e := s.claim("old", "t/0", "t/1")
 	s.joinAs("next", "client")
 	s.claim("next", "t/0")
-	s.assertEvents("refused next t/0 by old: held by other") // not parked yet
+	s.assertEvents("refused next t/0 by old: held by other") // "old" has not yet left and reserved its partitions
 	s.park("old", time.Minute)
 	s.joinAs("other", "another")
 	s.claim("other", "t/0", "t")
@@ -84,7 +84,7 @@ func TestClaimOfAParkedPartitionNeedsTheSameClientID(t *testing.T) {
 	assert.Equal(t, 1, s.w.HeldCount(id("old")))
 }
 
-func TestClaimEndsConflictingParkedLeases(t *testing.T) {
+func TestClaimAfterARestartEndsConflictingReservedLeases(t *testing.T) {
 	s := newScript(t)
 	s.joinAs("old", "client")
 	s.claim("old", "t/4", "t/2", "u")
@@ -99,7 +99,7 @@ func TestClaimEndsConflictingParkedLeases(t *testing.T) {
 	assert.Zero(t, s.w.HeldCount(id("old")))
 }
 
-func TestClaimNeedsEveryConflictingLeaseParkedForItsClientID(t *testing.T) {
+func TestTopicClaimAfterARestartIsRefusedIfAPeerOwnsAPartition(t *testing.T) {
 	s := newScript(t)
 	s.joinAs("old", "client")
 	s.join("b")

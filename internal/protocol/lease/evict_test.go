@@ -33,7 +33,7 @@ func TestEvictIsIgnoredUnlessItNamesTheLatestRenewal(t *testing.T) {
 	s.holds("a", "t/0", e)
 }
 
-func TestEvictIgnoresItsAuthorAndEndedOrUnknownTargets(t *testing.T) {
+func TestEvictOfItsOwnAuthorOrOfANonMemberIsIgnored(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "b")
 	s.evict("a", "a", s.renewed("a"))
@@ -49,7 +49,7 @@ func TestEvictIgnoresItsAuthorAndEndedOrUnknownTargets(t *testing.T) {
 	s.status("a", Alive)
 }
 
-func TestEvictEndsAParkedInstanceToo(t *testing.T) {
+func TestEvictAlsoEndsAMemberThatLeftWithItsPartitionsReserved(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "b")
 	s.claim("a", "t/0")
@@ -104,7 +104,7 @@ func TestTakeoverOnlyIfTheTargetJoinedBeforeTheAuthor(t *testing.T) {
 	s.assertEvents("ignored next: no takeover")
 }
 
-func TestTakeoverOnlyIfTheTargetIsNotParked(t *testing.T) {
+func TestTakeoverIsIgnoredIfTheTargetLeftWithItsPartitionsReserved(t *testing.T) {
 	s := newScript(t)
 	s.joinAs("old", "client")
 	o := s.park("old", time.Minute)

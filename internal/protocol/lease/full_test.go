@@ -68,7 +68,8 @@ func TestWorldAcceptsPartitionsExactlyUpToItsLimit(t *testing.T) {
 	assert.NotEqual(t, TooMany, events[len(events)-1].Reason, "one of its partitions is known")
 }
 
-func TestWorldAcceptsUnfitMarksExactlyUpToItsLimit(t *testing.T) {
+// A member that releases a partition as unfit is marked as unable to handle that partition.
+func TestWorldRecordsUnfitOwnersExactlyUpToItsLimit(t *testing.T) {
 	for marked, taken := range map[int]bool{MaxMarks - 1: true, MaxMarks: false} {
 		f, held, _ := smallWorld(t)
 		f.w.marked = marked

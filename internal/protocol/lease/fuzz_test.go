@@ -17,8 +17,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// runLog calls checkLog, and fails the test if that finds a fault. It returns how often each event and
-// reason occurred.
+// runLog calls checkLog, and fails the test if that finds a fault. It returns how often each kind of
+// event, and each reason for refusing a record, occurred.
 func runLog(t testing.TB, input []byte) map[string]int {
 	occurred, trace, err := checkLog(input)
 	require.NoError(t, err, "%s", tail(trace))
@@ -26,10 +26,10 @@ func runLog(t testing.TB, input []byte) map[string]int {
 }
 
 // checkLog generates a sequence of records from input, and applies each to a World and to the model.
-// After each record it checks invariants S2, S4, S5 and S6 of docs/contributing/protocol.md §9, that
-// the World survives encoding and cloning, and that it equals the model. It returns how often each
-// event and reason occurred, a trace of the records, and the first fault. The error starts with the
-// name of the check.
+// After each record it checks that the World equals the model, survives encoding and cloning, and keeps
+// the invariants on owners, offsets and epochs (S2, S4, S5 and S6 in docs/contributing/protocol.md
+// §9). It returns how often each kind of event and each reason for a refusal occurred, a trace of the
+// records, and the first fault. The error starts with the name of the check.
 func checkLog(input []byte) (occurred map[string]int, trace []string, err error) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -119,7 +119,8 @@ func dumpAssignmentInputs(w *World) string {
 	return b.String()
 }
 
-// observedState is a copy of the state that invariants S4, S5 and S6 concern, read through World's exported methods.
+// observedState is a copy of a World's leases, committed offsets and instances, read through its
+// exported methods. checkStep compares the copies from before and after a record.
 type observedState struct {
 	last      int64
 	leases    map[Key]Lease
@@ -246,7 +247,7 @@ func randomBytes(seed uint64, n int) []byte {
 }
 
 // Besides comparing with the model, this test checks that the random records produce every kind of
-// event and every reason.
+// event, and every reason for refusing or ignoring a record.
 func TestWorldMatchesASimpleModelOnRandomRecords(t *testing.T) {
 	occurred := map[string]int{}
 	for seed := range rounds.Count(40, 10) {

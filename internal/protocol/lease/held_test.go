@@ -10,8 +10,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-// The list's method ordered must return every element in order, whatever was added and removed since it
-// was last called.
+// The ordered method must return all of the list's elements in order, whatever was added and removed
+// since its previous call.
 func TestListOfHeldLeasesBehavesLikeAnOrderedSet(t *testing.T) {
 	for seed := range rounds.Count(50, 10) {
 		rng := rand.New(rand.NewPCG(seed, 0))

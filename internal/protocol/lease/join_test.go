@@ -66,8 +66,9 @@ func TestEveryJoinReplacesTheSubscriptions(t *testing.T) {
 	assert.Empty(t, in.Pinned)
 }
 
-// A topic's partition count is the largest that the latest Joins of the alive instances state.
-func TestPartitionCountIsTheLargestOfTheAliveInstances(t *testing.T) {
+// Each member's latest Join states a topic's partition count. The world state uses the largest count
+// among the current members.
+func TestPartitionCountIsTheLargestThatAnyMemberReports(t *testing.T) {
 	s := newScript(t)
 	assert.Zero(t, s.w.Partitions("t"))
 	s.write("a", subscribe("a", TopicInterest{"t", 3, 0}, TopicInterest{"u", 1, 0}))
@@ -85,8 +86,9 @@ func TestPartitionCountIsTheLargestOfTheAliveInstances(t *testing.T) {
 	assert.Zero(t, s.w.Partitions("u"))
 }
 
-// The token base is set once, while it is 0, by a first Join or a Base (docs/contributing/protocol.md §3).
-func TestTokenBaseIsSetOnceByAFirstJoin(t *testing.T) {
+// The token base is the number from which fencing tokens count. While it is 0, an instance's first Join
+// or a Base record sets it (docs/contributing/protocol.md §3).
+func TestFencingTokenBaseIsSetOnceByAFirstJoin(t *testing.T) {
 	with := func(base int64) Record {
 		rec := join("client")
 		rec.Join.TokenBase = base
@@ -137,7 +139,7 @@ func TestLeaveCommitsOffsetsLikeRelease(t *testing.T) {
 	s.progress("t/1", 9)
 }
 
-func TestLeaveWithKeepParksItsAuthor(t *testing.T) {
+func TestLeaveWithKeepReservesPartitionsForARestart(t *testing.T) {
 	for grace, want := range map[time.Duration]time.Duration{
 		0: 10 * time.Second, -1: 10 * time.Second, time.Second: 10 * time.Second, time.Minute: time.Minute,
 		time.Hour: time.Hour, time.Hour + 1: time.Hour,

@@ -96,7 +96,8 @@ func TestWorldLimitsTheNumberOfKnownPartitions(t *testing.T) {
 	assert.Equal(t, f.w.Digest(), parsed.Digest())
 }
 
-func TestWorldLimitsTheNumberOfUnfitMarks(t *testing.T) {
+// A member that releases a partition as unfit is marked as unable to handle that partition.
+func TestWorldLimitsHowManyUnfitOwnersItRecords(t *testing.T) {
 	f := newBulkWriter(t)
 	f.write(numbered(1), plainJoin())
 	for range MaxMarks / 1024 {

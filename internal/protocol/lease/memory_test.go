@@ -81,8 +81,8 @@ func heapGrowth(make func() *World) (*World, int) {
 }
 
 // sizes measures the heap used per member and per partition in a group of this shape. The figure per
-// partition includes everything except the bare members, such as subscriptions and what iterating over
-// the leases caches.
+// member is for a member without subscriptions. All other memory counts towards the figure per
+// partition, including subscriptions and the caches that iterating over the leases fills.
 func (s groupShape) sizes(t testing.TB) (plainJoin, key float64) {
 	members, base := heapGrowth(func() *World { return s.members(nil) })
 	held := 0

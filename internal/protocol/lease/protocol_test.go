@@ -9,9 +9,9 @@ import (
 
 // These tests cover the rules of docs/contributing/protocol.md §5 for records that are ignored entirely.
 
-// A Join that is malformed or over a limit changes nothing. It does not renew its author, and its seq
-// may be used again.
-func TestAMalformedJoinDoesNotRenew(t *testing.T) {
+// A Join that is malformed or over a limit changes nothing. It does not renew its author's lease, and
+// its sequence number may be used again.
+func TestMalformedJoinDoesNotRenewTheLease(t *testing.T) {
 	for reason, change := range map[Reason]func(*Join){
 		Malformed: func(j *Join) { j.TokenBase = MaxTokenBase },
 		TooMany:   func(j *Join) { j.Interests = make([]Interest, MaxJoinSize/32) },
@@ -30,9 +30,9 @@ func TestAMalformedJoinDoesNotRenew(t *testing.T) {
 	}
 }
 
-// Apply checks the author, then the values, then the seq. A record from an ended instance is ignored as
-// such, whatever it contains. A malformed record is reported as malformed even if it is also a
-// duplicate.
+// Apply checks a record's author, then its values, then its sequence number. So a record from an
+// instance that has left is ignored for that reason, whatever it contains. A malformed record is
+// reported as malformed even if it is also a duplicate.
 func TestApplyChecksTheAuthorBeforeTheValues(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "b")

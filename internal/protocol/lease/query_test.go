@@ -77,7 +77,7 @@ func TestWorldListsTheLeasesThatConflictWithAClaim(t *testing.T) {
 	assert.False(t, ok)
 }
 
-func TestUnfitMarksCanBeQueried(t *testing.T) {
+func TestHasMarkFindsPartitionsThatWereReleasedAsUnfit(t *testing.T) {
 	s := sampleWorld(t)
 	assert.True(t, s.w.HasMarks())
 	assert.True(t, s.w.HasMark(key("t/1")))

@@ -141,7 +141,8 @@ func (s *source) record(w *World) Record {
 	return r
 }
 
-// alive usually returns an instance that is alive or unknown.
+// alive returns the given instance, unless it has left the group or been evicted. It then tries a few
+// random instances instead.
 func (s *source) alive(w *World, first InstanceID) InstanceID {
 	for range 5 {
 		if in := w.Instance(first); in == nil || in.Status == Alive {

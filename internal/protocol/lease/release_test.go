@@ -84,7 +84,7 @@ func TestReleaseToAnInvalidSuccessorFreesThePartition(t *testing.T) {
 	}
 }
 
-func TestUnfitMarkLastsUntilItsAuthorRejoinsOrEnds(t *testing.T) {
+func TestMemberStaysUnfitForAPartitionUntilItRejoinsLeavesOrIsEvicted(t *testing.T) {
 	for what, end := range map[string]func(s *script){
 		"join":  func(s *script) { s.joinAs("a", "client-a") },
 		"leave": func(s *script) { s.leave("a") },
@@ -128,7 +128,7 @@ func TestUnfitMarkLastsUntilItsAuthorRejoinsOrEnds(t *testing.T) {
 	}
 }
 
-func TestUnfitReleaseWithASuccessorMarksTheAuthor(t *testing.T) {
+func TestHandoverWithTheUnfitFlagMarksTheOldOwnerAsUnfit(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "b")
 	e := s.claim("a", "t/0")

@@ -82,7 +82,7 @@ func TestSeekOfATopicChangesTheEpochOfEveryLeaseOnIt(t *testing.T) {
 	assert.False(t, known)
 }
 
-func TestSeekOfATopicUnderAWholeTopicLease(t *testing.T) {
+func TestSeekOfAWholeClaimedTopicMovesEveryKnownPartition(t *testing.T) {
 	s := newScript(t)
 	s.write("a", subscribe("client", TopicInterest{"t", 2, 0}))
 	e := s.claim("a", "t")
@@ -166,7 +166,7 @@ func TestSeekRequiresAnAliveAuthor(t *testing.T) {
 	assert.False(t, known)
 }
 
-func TestUnknownDirectiveOnlyRenewsItsAuthor(t *testing.T) {
+func TestUnknownDirectiveOnlyRenewsTheLeaseOfItsAuthor(t *testing.T) {
 	s := newScript(t)
 	s.join("a")
 	o := s.write("a", Record{Kind: KindDirective, Directive: Directive{Kind: 9, Key: key("t/0"), Next: 5, Epoch: NoEpoch}})

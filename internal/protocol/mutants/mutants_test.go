@@ -26,7 +26,8 @@ func TestEveryBreakableRuleIsListedOnceWithAChecker(t *testing.T) {
 	assert.Len(t, listed, len(rule.All()))
 }
 
-// TestSpecificationMarksEveryBreakableRule checks that the specification marks exactly the rules that can be broken.
+// Mutation tests can switch off some of the protocol's rules. docs/contributing/protocol.md must mark
+// exactly those rules, each with `BREAK=name`.
 func TestSpecificationMarksEveryBreakableRule(t *testing.T) {
 	page, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "contributing", "protocol.md"))
 	require.NoError(t, err)

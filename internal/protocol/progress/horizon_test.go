@@ -55,7 +55,8 @@ func newOwner(capacity int, from Set) *owner {
 	return o
 }
 
-// take starts the messages below end that Record.Horizon allows. gap returns the distance to the next message.
+// take starts the messages below the given end offset, as far as the read-ahead limit (Record.Horizon)
+// allows. The gap function returns how many offsets to skip before the next message.
 func (o *owner) take(end int64, gap func() int64) {
 	for o.next < end && o.next < o.Horizon(o.next) {
 		offset := o.next + gap()

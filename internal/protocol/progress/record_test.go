@@ -52,7 +52,7 @@ func TestInheritedFinishedRangesAreCheckedForTruncationAfterAnElection(t *testin
 	}
 }
 
-func TestFailedLeaderEpochRequestsDropFinishedRangesButNotACheckpoint(t *testing.T) {
+func TestFailedTruncationChecksDropFinishedRangesUnlessFromATransaction(t *testing.T) {
 	failuresUntilDrop := func(r *Record) int {
 		for failures := 1; failures < 1000; failures++ {
 			require.Equal(t, Ask, r.Fetched(0, 12, 4))

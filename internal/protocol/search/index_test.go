@@ -10,7 +10,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// storedIndex is an index as it is stored. Every later release must read it.
+// storedIndex is an encoded index of the groups in a shard, as stored in the coordination topic. Every
+// later release must be able to read it.
 const storedIndex = "\x07\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00" + "\x64\xc8\x01\x02" + "\x05\x08junk" + "\xc2\x01\x0fbilling"
 
 func parseIndex(encoded string, offset int64) *Index {
@@ -64,7 +65,7 @@ func TestIndexesStaySmallAndSearchesShortWithManyGroups(t *testing.T) {
 	assert.Less(t, found.read, s.end()/3)
 }
 
-func TestShardIndexIsDueOnlyIfItCoversMoreThanTheLastOne(t *testing.T) {
+func TestShardIndexIsDueOnlyIfItCoversMoreThanThePreviousIndex(t *testing.T) {
 	s := newShard(t)
 	due := func(k *Indexer, start int64) bool {
 		_, due := k.Due(start)

@@ -91,7 +91,7 @@ func TestHistorySearchAndLiveReaderAgreeOnWhichRecordsAGapRemoves(t *testing.T) 
 	assert.Greater(t, voided, 100)
 }
 
-func TestSnapshotAnnouncedInAHistoryGapIsNotABase(t *testing.T) {
+func TestReplayDoesNotStartAtASnapshotAnnouncedInAHistoryGap(t *testing.T) {
 	s := newShard(t)
 	base := s.base("g")
 	s.snapshot("g", false, func() {
@@ -103,8 +103,9 @@ func TestSnapshotAnnouncedInAHistoryGapIsNotABase(t *testing.T) {
 	}
 }
 
-// A joining worker that has skipped offsets declares a gap. It may join only if the group's next record
-// is a valid gap with the same start.
+// A joining worker whose search has skipped offsets writes a gap record, which removes those offsets
+// from the group's history. The worker may join only if the group's next record is a valid gap record
+// that starts at the same offset.
 func TestHistoryGapIsConfirmedOnlyByAValidGapWithTheSameStart(t *testing.T) {
 	s := newShard(t)
 	s.base("g")
@@ -141,7 +142,9 @@ func TestHistoryGapIsConfirmedOnlyByAValidGapWithTheSameStart(t *testing.T) {
 	assert.EqualValues(t, 14, next.read, "the next worker must use the gap to skip those offsets")
 }
 
-func TestLongHistorySearchDeclaresAGapThatNeedsNoConfirmation(t *testing.T) {
+// A gap record removes a range of offsets from a group's history, so that later workers need not search
+// them. This search skipped no offsets, so the worker may join whatever record comes next.
+func TestJoinAfterALongCompleteHistorySearchNeedNotConfirmItsGapRecord(t *testing.T) {
 	s := newShard(t)
 	s.addHeartbeats("neighbour", MinIndexed-1)
 	_, needed := s.search(Options{Group: "g", Purpose: ToJoin}).Gap()

@@ -66,8 +66,8 @@ func (s *shard) base(key string) int64 {
 func (s *shard) index() { s.add("neighbour", s.indexer.Index().Record(topicID)) }
 
 // snapshot writes a group's whole history, ending with a snapshot, and returns the offset at which a
-// replay from that snapshot starts. If old is set, the snapshot has no checkpoint, like an old
-// member's. between is called after the announcement.
+// replay from that snapshot starts. If old is set, the snapshot has no extension state, like that of an
+// old release. The between function is called after the snapshot is announced and before it is written.
 func (s *shard) snapshot(key string, old bool, between func()) (from int64) {
 	id, log := lease.InstanceID{2}, history.NewLog(history.Base{World: lease.NewWorld(topicID)})
 	log.Own(id)
@@ -111,7 +111,8 @@ func (s *shard) search(o Options) result {
 	return r
 }
 
-// replayed returns the offsets of the records from a trail's base on, without Probes, or nil if it has no base.
+// replayed returns the offsets of the records that a worker would replay from a group's search result,
+// without Probes. It returns nil if the search found no point to start from.
 func (s *shard) replayed(t *Trail) []int64 {
 	base, found := t.Scan().Base()
 	if !found {

@@ -8,7 +8,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-func TestNewOwnerFencesOnlyAfterAnEvictionSinceTheLastBase(t *testing.T) {
+// An eviction does not count if a Base record has since restarted the group's history.
+func TestNewOwnerFencesThePreviousOwnerOnlyAfterAnEviction(t *testing.T) {
 	former, newOwner, key := lease.InstanceID{1}, lease.InstanceID{2}, lease.Key{Topic: "t"}
 	released := lease.Event{Kind: lease.Released, Record: lease.KindRelease, Instance: former, Key: key}
 	evicted := lease.Event{Kind: lease.Released, Record: lease.KindEvict, Instance: former, Key: key}

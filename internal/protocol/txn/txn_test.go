@@ -76,7 +76,8 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-func TestFullCheckpointKeepsCommittedOffsetsAndAddsTheLowestNewOnes(t *testing.T) {
+// The checkpoint must also keep every offset that an earlier transaction committed.
+func TestCheckpointAtItsSizeLimitAddsTheLowestFinishedOffsetsFirst(t *testing.T) {
 	r := rand.New(rand.NewPCG(5, 6))
 	for range rounds.Count(100, 20) {
 		limit := MinMetadata + r.IntN(30)

@@ -220,7 +220,7 @@ func TestUnknownFieldsAreSkipped(t *testing.T) {
 	}
 }
 
-func TestDecodeReportsMalformedValuesAsForeign(t *testing.T) {
+func TestDecodeTreatsMalformedValuesAsRecordsOfAnotherProgram(t *testing.T) {
 	tag := func(n protowire.Number, w protowire.Type) []byte { return protowire.AppendTag(nil, n, w) }
 	num := func(n protowire.Number, v int64) []byte {
 		return protowire.AppendVarint(tag(n, protowire.VarintType), uint64(v))
@@ -338,7 +338,8 @@ func TestDecodeReportsMalformedValuesAsForeign(t *testing.T) {
 	}
 }
 
-// A Directive of an unknown kind is valid and renews its author, so it must decode, and not as a Seek.
+// A Directive record of an unknown kind is valid and renews its author's lease. So it must be decoded,
+// and must not be mistaken for a Seek.
 func TestUnknownDirectivesAreReadable(t *testing.T) {
 	for _, kind := range []uint64{2, 5, 255, 256, 1 << 40} {
 		v := append([]byte{0, 2}, appendID(nil, tagInstance, author)...)
@@ -470,7 +471,7 @@ func TestHeartbeatFastPathMatchesTheGeneralDecoder(t *testing.T) {
 	assert.Greater(t, taken, 1_000, "the fast path accepted too few corrupted heartbeats for a useful comparison")
 }
 
-func TestHeartbeatWithAnOutOfRangePartitionIsForeignOnBothPaths(t *testing.T) {
+func TestBothDecodersRejectAHeartbeatWithAnOutOfRangePartition(t *testing.T) {
 	progress := lease.TopicProgress{Topic: "t", Partitions: []int32{0, math.MaxInt32}, Epochs: []int64{1}, Next: []int64{2}}
 	value := AppendRecord(nil, &lease.Record{
 		Kind: lease.KindHeartbeat, Instance: lease.InstanceID{1}, Seq: 2, Heartbeat: lease.Heartbeat{Topics: []lease.TopicProgress{progress}},
@@ -570,7 +571,7 @@ func BenchmarkEncodeHeartbeat(b *testing.B) {
 
 // No member writes a record of more than 1 MiB, so a reader need not decode one, however small it was
 // when compressed.
-func TestARecordOfMoreThanOneMebibyteIsForeign(t *testing.T) {
+func TestDecodeRejectsARecordOfMoreThanOneMebibyte(t *testing.T) {
 	rec := &lease.Record{Kind: lease.KindSnapshot, Version: lease.WireVersion, Snapshot: lease.Snapshot{Author: lease.InstanceID{1}, Count: 1}}
 	rec.Snapshot.Chunk = make([]byte, MaxRecord-len(AppendRecord(nil, rec))-8) // leaves room for the length prefixes to grow
 	value := AppendRecord(nil, rec)

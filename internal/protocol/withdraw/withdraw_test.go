@@ -61,7 +61,7 @@ func (s *forwarderEnv) join(id lease.InstanceID, interests ...lease.Interest) {
 }
 
 // after calls Review for an outage of the service that has lasted d. It returns the topics that the
-// forwarder still subscribes to, and the partitions that it pins.
+// forwarder still subscribes to, and the partitions that it pins so that balancing does not move them.
 func (s *forwarderEnv) after(d time.Duration, suspects ...lease.Key) (topics []string, pins []lease.Key) {
 	s.Review(Service{Err: errors.New("refused"), Connected: true, DownFor: d, Suspects: suspects}, s.topics, s.Group, d)
 	w := s.Apply(member.Wanted{Interests: []lease.Interest{interest(s.topics...)}, Readers: []int{1}})
@@ -112,7 +112,7 @@ func TestForwarderKeepsOnlyThePartitionOfASuspectMessage(t *testing.T) {
 	}
 }
 
-func TestForwarderStaysSubscribedIfItsPinsDoNotFitInAJoin(t *testing.T) {
+func TestForwarderStaysSubscribedIfItsPinnedPartitionsDoNotFitInAJoin(t *testing.T) {
 	long := strings.Repeat("o", lease.MaxTopicName)
 	s := newForwarderEnv(2000, long)
 	s.join(other, interest(long))

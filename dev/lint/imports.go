@@ -27,7 +27,7 @@ const (
 
 type placement struct {
 	layer layer
-	peers []string // outside of the groups: the packages of the same layer that it may import
+	peers []string // for a package that is in none of the groups under internal/: the packages of its layer that it may import
 	only  []string // if set, the only packages that its non-test files may import
 }
 

@@ -62,7 +62,7 @@ func pure(s *source) []Violation {
 	return append(found, goroutines(s)...)
 }
 
-// edge forbids logging in the edge layer, which returns errors instead.
+// edge forbids logging in the packages that do I/O and encoding (edgeLayer). They return errors instead.
 func edge(s *source) []Violation {
 	if s.layer() != edgeLayer || s.test {
 		return nil

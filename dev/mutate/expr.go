@@ -53,7 +53,7 @@ func (f *finder) expr(e ast.Expr) {
 	case *ast.SelectorExpr:
 		f.expr(e.X)
 	case *ast.SliceExpr:
-		f.exprs(e.X, e.Low, e.High) // e.Max is a capacity
+		f.exprs(e.X, e.Low, e.High) // e.Max is not mutated, because it only sets the slice's capacity
 	case *ast.StarExpr:
 		f.expr(e.X)
 	case *ast.TypeAssertExpr:
@@ -61,9 +61,9 @@ func (f *finder) expr(e ast.Expr) {
 	}
 }
 
-// constant reports whether e is a constant expression or a type. If a constant expression uses a
-// setting (see settings), the setting gets two mutants, which halve and double it at all its uses at
-// once. A literal duration gets the same two mutants.
+// constant reports whether e is a constant expression or a type. If e uses one of the package's named
+// numbers or durations, that constant gets two mutants, which halve and double it wherever it is used.
+// A literal duration gets the same two mutants.
 func (f *finder) constant(e ast.Expr) bool {
 	t := f.info.Types[e]
 	if t.Value == nil {

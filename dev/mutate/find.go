@@ -126,7 +126,8 @@ func shorten(s string) string {
 
 func (f *finder) text(n ast.Node) string { return f.source(f.file, n) }
 
-// call returns the source text of a call to package point, up to the argument that follows the IDs.
+// call returns the opening of a call to a function of package point, as source text: the function's
+// name, "(" and the mutant IDs. The caller appends the other arguments.
 func call(name string, ids ...int) string {
 	s := runtimeName + "." + name + "("
 	for _, id := range ids {

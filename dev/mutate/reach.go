@@ -17,7 +17,7 @@ import (
 type test struct {
 	name    string
 	cost    time.Duration // CPU time without a mutant
-	reached []byte        // by mutant ID: 1 if the test reaches the mutant with values for which it differs
+	reached []byte        // by mutant ID: 1 if the mutant would change a value that is computed during the test
 }
 
 // baselineLimits are the limits for a run without a mutant.
@@ -87,8 +87,8 @@ type batch struct {
 	cost    time.Duration
 }
 
-// batches groups the tests that can detect a mutant, cheapest first. A cheap test detects most mutants,
-// and then the expensive ones need not run.
+// batches splits the tests that can detect a mutant into batches, cheapest first. Most mutants are
+// detected by a cheap test, and then the expensive tests need not run.
 func batches(tests []*test, id int) []batch {
 	var all []batch
 	var names []string

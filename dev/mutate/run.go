@@ -15,8 +15,8 @@ import (
 type outcome uint8
 
 const (
-	unreached outcome = iota // no test reaches the mutated code with values for which the mutant differs
-	survived                 // some tests reach it with such values, and they all pass
+	unreached outcome = iota // the mutant would not change any value that is computed during the tests
+	survived                 // the mutant changes a value during some tests, but they all pass
 	killed                   // a test fails or crashes
 	endless                  // a test exceeds its limit of CPU, memory or time
 )

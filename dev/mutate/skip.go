@@ -174,9 +174,9 @@ func isAmount(t types.Type) bool {
 
 func isDuration(t types.Type) bool { return types.TypeString(t, nil) == "time.Duration" }
 
-// setting returns the two mutants that halve and double a constant expression. If the expression uses a
-// setting, they are the mutants of the first such setting. A literal duration gets two mutants of its
-// own. For any other expression, ok is false.
+// setting returns the two mutants that halve and double a constant expression. If the expression uses
+// named numbers or durations of the package, they are the mutants of the first of those constants. A
+// literal duration gets two mutants of its own. For any other expression, ok is false.
 func (f *finder) setting(e ast.Expr) (ids [2]int, ok bool) {
 	var of types.Object
 	unit := false

@@ -85,7 +85,7 @@ func (f *finder) cases(body *ast.BlockStmt, conditions bool) {
 	}
 }
 
-// remove adds a mutant that skips the statement, if worth is true.
+// remove adds a mutant that skips the statement. It does nothing if the argument worth is false.
 func (f *finder) remove(s ast.Stmt, worth bool) {
 	if worth {
 		f.edits.wrap(f.pkg, s, "if !"+on(f.point(s, removal, f.text(s), "nothing"))+" { ", " }")

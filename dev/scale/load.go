@@ -21,7 +21,7 @@ type loadResult struct {
 	ranks         int           // each partition's message rate is proportional to 1/n, for a random n from 1 to ranks; 0 for an idle group
 	plan          time.Duration // the time of the slowest assignment
 	bytes         float64       // the bytes written, relative to the same group without BalanceByLoad
-	before, after float64       // the result of loadGroup.peak before and after balancing
+	before, after float64       // the busiest member's load relative to an ideal balance (see loadGroup.peak), before and after balancing
 	moves         int
 }
 
@@ -122,8 +122,9 @@ func (g *loadGroup) measure(id lease.InstanceID) string {
 	return g.shared.log.Extension().LoadReport(id, loads)
 }
 
-// plan applies the pending records, computes the assignment and records how long that took. A busy host
-// only adds time, so the quickest of several planners counts.
+// plan applies the pending records, computes the assignment and records how long that took. It repeats
+// the computation with several planners and records the shortest time, because a busy machine only adds
+// time.
 func (g *loadGroup) plan() (plan *policy.Plan) {
 	g.deliver()
 	quickest := time.Hour

@@ -44,7 +44,8 @@ type grid struct {
 	quick                                   bool
 }
 
-// full returns the default grid. It takes about ten minutes on one core, and the quick grid about one.
+// full returns the group sizes that are measured by default. They take about ten minutes on one core,
+// and those of QUICK=1 about one minute.
 func full() grid {
 	g := grid{loads: quick().loads, once: []groupSize{{100, 1000, 1}, {1000, 4000, 1}}}
 	for _, m := range []int{10, 100, 1000, 10_000} {
@@ -75,7 +76,7 @@ func quick() grid {
 	}
 }
 
-// tiny returns the grid for this command's own test.
+// tiny returns very small group sizes, for this command's own test.
 func tiny() grid {
 	small := []groupSize{{10, 100, 1}}
 	return grid{realGroups: small, scriptedGroups: []groupSize{{10, 100, 1}, {20, 200, 10}}, loads: small, once: small, quick: true}
@@ -88,7 +89,7 @@ type results struct {
 	loads          []loadResult
 	once           []onceResult
 
-	slowdowns map[string]float64 // see compareTimings
+	slowdowns map[string]float64 // each CPU time divided by that of the last release; see compareTimings
 }
 
 func run(args []string, out io.Writer) int {
@@ -134,7 +135,7 @@ func run(args []string, out io.Writer) int {
 			return 2
 		}
 	}
-	if *size == "quick" { // CI runs this grid, and on a shared machine identical code can differ by a factor of two
+	if *size == "quick" { // CI uses the quick mode, and on a shared machine the CPU time of identical code can differ by a factor of two
 		for _, name := range slices.Sorted(maps.Keys(r.slowdowns)) {
 			fmt.Fprintf(out, "%s_to_release=%.2f (not checked in a quick run)\n", name, r.slowdowns[name])
 		}
@@ -177,7 +178,7 @@ func parseGrid(s string) (grid, error) {
 	return g, nil
 }
 
-// measure simulates every group of the grid. It prints its progress, because that takes a while.
+// measure simulates a group of each listed size. It prints its progress, because that takes a while.
 func (g grid) measure(seed uint64, out io.Writer) results {
 	r := results{}
 	for _, c := range g.scriptedGroups {

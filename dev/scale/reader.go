@@ -117,7 +117,7 @@ func (m *reader) read(values [][]byte, first int64, step func([]lease.Event)) {
 	for i, v := range values {
 		var outcome history.Outcome
 		if m.events, outcome = m.log.Take(&m.recs[i], v, m.events); outcome != history.Fine {
-			panic("a record does not match the history that the reader has applied") // all readers see the same records, so this would violate invariant S1
+			panic("a record does not match the history that the reader has applied") // all readers see the same records, so they must agree on the world state (invariant S1)
 		}
 	}
 	t2 := cpu()

@@ -121,8 +121,8 @@ func (l *scriptedGroup) claim(i int) {
 	}
 }
 
-// beat writes a heartbeat of member i, with new offsets for its next n partitions. With announces, the
-// heartbeat also announces a snapshot.
+// beat writes a heartbeat of member i, with new offsets for its next n partitions. If announces is
+// true, the heartbeat also says that the member will write a snapshot.
 func (l *scriptedGroup) beat(i, n int, announces bool) {
 	h := lease.Heartbeat{Load: lease.Load{InFlight: int64(n)}, Announces: announces}
 	h.P, h.Hash = l.shared.log.Position()

@@ -45,12 +45,12 @@ type agent struct {
 	leaseExpired bool // its lease deadline passed while it had claims, and has not been extended since
 
 	missedBoot      bool // the machine was suspended after the agent's latest tick, so the agent has yet to read the boot clock
-	reclaimedParked bool // it has claimed partitions that were parked for its client ID
+	reclaimedParked bool // it has claimed partitions that were reserved for its client ID during a restart
 
 	wrote       map[lease.Key]int64 // the epoch in its last Release of each partition, to detect repeated Releases
 	passedBack  map[lease.Key]bool  // the partitions whose handover it has delayed since the faults ended
-	evicted     bool                // its instance has ended in the reference world state
-	firstJoinAt int64               // the offset of its first Join in the reference, or -1 if there is none yet
+	evicted     bool                // its membership has ended in the simulator's reference copy of the world state
+	firstJoinAt int64               // the offset of its first Join in the coordination topic, or -1 if there is none yet
 	joinedAt    time.Duration
 	createdAt   time.Duration // when its member was created, by the process's monotonic clock
 }
@@ -119,7 +119,7 @@ func (a *agent) acked(seq uint64) {
 	}
 }
 
-// handleTick carries out the output of a tick.
+// handleTick carries out what Member.Tick has returned.
 func (a *agent) handleTick(out member.Output) { a.handle(out) }
 
 // handle carries out a member's output. It queues the records in order, performs the actions
@@ -181,7 +181,8 @@ func (a *agent) setTimer(wake time.Duration) {
 // lateness returns the longest delay with which a timer of the process may fire.
 func (p *process) lateness() time.Duration { return min(2*time.Millisecond, p.timeout/50) }
 
-// onTimer ticks the member. If a suspension has held the monotonic clock back, it sets the timer again instead.
+// onTimer calls Member.Tick. If the monotonic clock has not reached the wake time, because the machine
+// was suspended, it sets the timer again instead.
 func (a *agent) onTimer(wake time.Duration) {
 	now := a.p.clock.at(a.sim.now, true)
 	if now.Mono < wake {
@@ -225,7 +226,8 @@ func (a *agent) append(rec lease.Record) {
 	a.out.add(rec, nil, origin{by: a, readTo: a.p.log.World().Last(), historyDiffers: a.p.historyDiffers()})
 }
 
-// noteWritten counts the protocol branches that a member's record reveals. It also checks that an Evict is justified.
+// noteWritten updates the coverage table with the cases of the protocol that led a member to write this
+// record. It also checks that an Evict is justified.
 func (a *agent) noteWritten(rec *lease.Record) {
 	t := &a.sim.table
 	switch rec.Kind {
@@ -320,7 +322,7 @@ func (a *agent) notice(n member.Notice) {
 	}
 }
 
-// rejoin replaces the agent's ended instance with a new one.
+// rejoin joins the group again with a new instance ID, after the agent's membership has ended.
 func (a *agent) rejoin() {
 	s := a.sim
 	if a.firstJoinAt >= 0 && a.firstJoinAt < s.ref.baseAt {

@@ -30,7 +30,7 @@ type partition struct {
 	holder           lease.InstanceID
 	deliverers       []deliverer // the agents that deliver it under a lease on this partition
 	lastSeek         int64       // the offset of its latest Seek in the coordination topic, or -1
-	lastOrdinarySeek int64       // the offset of its latest Seek that did not just restore a stored offset
+	lastOrdinarySeek int64       // the offset of its latest Seek, not counting those that Member.Restore writes to restore a stored offset
 	deliverableUntil time.Duration
 	downtime         time.Duration // the longest time during which no agent could deliver it
 }
@@ -61,7 +61,8 @@ type startOffset struct {
 	next int64
 }
 
-// start returns the highest recorded start offset that is not above next, or 0 if there is none.
+// start returns the highest of Kafka's committed offsets at which a claim of the partition has started,
+// ignoring those above the argument next. It returns 0 if there is none.
 func (p *partition) start(id lease.TopicID, next int64) int64 {
 	var from int64
 	for _, st := range p.starts {

@@ -107,8 +107,8 @@ func (a *agent) claimManually() bool {
 	return true
 }
 
-// updateWantedSoon passes the agent's changed configuration to the agent that uses it now. After a
-// restart, that is a new one.
+// updateWantedSoon passes changed subscriptions and manual claims to the simulated Marshaler that has
+// this configuration. If the process has restarted, that is a's replacement.
 func (a *agent) updateWantedSoon() { a.p.configChanged(a.config) }
 
 func (p *process) configChanged(config *agentConfig) {

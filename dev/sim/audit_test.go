@@ -109,7 +109,7 @@ func TestAuditReportsNoViolationIfOnlyMembersWriteRecords(t *testing.T) {
 		judgedRecords.Add(int64(judged))
 		for _, f := range all {
 			if f.Kind == audit.Regression && f.at.rec.Kind == lease.KindBase && s.ref.tokensFell {
-				continue // the exception of S5: the clock of the Base's author was behind
+				continue // fencing tokens may decrease if a process whose clock was behind has restarted the group's history (invariant S5)
 			}
 			t.Errorf("seed %d: @%d %s%s: %v", seed, f.at.offset, s.authorOf(f.at), recordString(&f.at.rec), f.Finding)
 		}

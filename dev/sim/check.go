@@ -53,7 +53,7 @@ func (st *state) read(w *lease.World) {
 	st.tokenBase = w.TokenBase()
 }
 
-// marked reports whether the instance has an unfit mark for k.
+// marked reports whether a member is marked as unfit for k, as it is after giving k up because its handler stalled.
 func (st *state) marked(w *lease.World, id lease.InstanceID, k lease.Key) bool { return w.Unfit(id, k) }
 
 func (st *state) lease(k lease.Key) *leaseRow {
@@ -141,8 +141,8 @@ func (s *simulation) checkRecord(e *entry) {
 	s.checkInstances(e)
 }
 
-// checkHolders checks S2: a partition has at most one holder, a whole topic is never held together with
-// one of its partitions, and no holder has ended.
+// checkHolders checks that a partition has at most one owner, that a whole topic is never owned
+// together with one of its partitions, and that every owner is still in the group (invariant S2).
 func (s *simulation) checkHolders(e *entry) {
 	after := &s.ref.after
 	if !s.ref.unchecked && slices.Equal(s.ref.before.leases, after.leases) && s.sameInstances() {
@@ -166,16 +166,16 @@ func (s *simulation) checkHolders(e *entry) {
 	}
 }
 
-// sameInstances reports whether the record has left the set of alive and parked instances unchanged.
+// sameInstances reports whether the world state lists the same members before and after the record.
 func (s *simulation) sameInstances() bool {
 	return slices.EqualFunc(s.ref.before.instances, s.ref.after.instances, func(x, y instanceRow) bool { return x.id == y.id })
 }
 
 // checkLeases checks every lease that a record has changed:
-//   - A lease changes hands only by its holder's own record, by the holder's end, or from a parked
-//     instance to one with the same client ID (S2).
-//   - A new lease has a new epoch (S5).
-//   - Duplicates, foreign records and records of ended instances change no lease (S6, S7).
+//   - A partition changes owner only if its owner wrote the record, if the owner's membership has
+//     ended, or if a restarted worker claims what was reserved for its client ID (invariant S2).
+//   - A new lease has a new epoch (invariant S5).
+//   - Duplicates, records of other programs and records of former members change no lease (invariants S6 and S7).
 func (s *simulation) checkLeases(e *entry) {
 	r := &s.ref
 	for was, is := range r.changedLeases() {
@@ -196,7 +196,8 @@ func (s *simulation) checkLeases(e *entry) {
 	}
 }
 
-// checkGrantWithoutClaim reports that a record other than a Claim has granted a free partition (S2).
+// checkGrantWithoutClaim fails the run because a free partition got an owner through a record other
+// than a Claim (invariant S2).
 func (s *simulation) checkGrantWithoutClaim(e *entry, is *leaseRow) {
 	s.fail("S2", "@%d: %s was free and is granted to %s by a %s instead of a Claim", e.offset, keyString(is.key), s.names[is.owner], kindNames[e.rec.Kind])
 }
@@ -231,8 +232,8 @@ func (s *simulation) checkMayChange(e *entry, what string) {
 	case e.duplicate:
 		s.fail("S7", "@%d: a duplicate record changed %s", e.offset, what)
 	case harmless[e.origin.injected] && !(e.origin.injected == injectedEndedAuthor && e.countsAgain):
-		// The exception is for an ended author that was forgotten before its record arrived. The world
-		// state treats it as a new instance.
+		// This is a violation unless the author left the group so long ago that the world state has
+		// forgotten it, and so treats it as a new member.
 		s.fail("S7", "@%d: a foreign record (%s) changed %s", e.offset, e.origin.injected, what)
 	case e.rec.Kind == lease.KindBase || e.rec.Kind == lease.KindSnapshot || e.rec.Kind == lease.KindProbe || e.rec.Kind == lease.Foreign:
 		if e.rec.Kind != lease.KindBase {
@@ -249,9 +250,9 @@ func (s *simulation) checkMayChange(e *entry, what string) {
 	}
 }
 
-// checkProgress checks every committed offset that a record has changed (S4, S6). Only a Seek may lower
-// an offset. An offset never passes an unfinished message, and only a holder that has read the latest
-// Seek may advance it.
+// checkProgress checks every committed offset that a record has changed (invariants S4 and S6). Only a
+// Seek may lower an offset. An offset never passes an unfinished message, and only an owner that has
+// read the latest Seek may advance it.
 func (s *simulation) checkProgress(e *entry) {
 	r := &s.ref
 	if e.rec.Kind == lease.KindBase && r.baseAt == e.offset {
@@ -276,7 +277,8 @@ func (s *simulation) checkProgress(e *entry) {
 	}
 }
 
-// checkSeek checks that a Seek that names an epoch takes effect only while that epoch is current.
+// checkSeek checks that a Seek that is meant for one lease, identified by its epoch, takes effect only
+// while that lease is current.
 func (s *simulation) checkSeek(e *entry, k lease.Key) {
 	d := &e.rec.Directive
 	if d.Epoch == lease.NoEpoch || d.Key.Partition == lease.WholeTopic {
@@ -296,7 +298,7 @@ func (s *simulation) checkOffsetChange(e *entry, was, is *progressRow) {
 		s.fail("S6", "@%d: %s does not hold %s, but changed its committed offset", e.offset, s.authorOf(e), keyString(is.key))
 	}
 	t := s.data[is.key.Topic]
-	if t == nil || e.origin.by == nil || s.historyLost && e.origin.historyDiffers { // in the last case, the author has read lost records, so its committed offsets may differ from the reference's
+	if t == nil || e.origin.by == nil || s.historyLost && e.origin.historyDiffers { // an author that has read records that were later lost may have other committed offsets than the simulator expects
 		return
 	}
 	part := t.parts[is.key.Partition]
@@ -324,8 +326,8 @@ func (s *simulation) checkOffsetChange(e *entry, was, is *progressRow) {
 	}
 }
 
-// checkInstances checks that no record renews, revives or ends an instance other than its author. The
-// exception is that an Evict ends its targets (S6, S7).
+// checkInstances checks that a record renews, revives or ends only its author's membership. The
+// exception is an Evict, which removes the members that it names (invariants S6 and S7).
 func (s *simulation) checkInstances(e *entry) {
 	r := &s.ref
 	if e.rec.Kind == lease.KindBase && r.baseAt == e.offset {
@@ -355,8 +357,9 @@ func (s *simulation) checkInstances(e *entry) {
 	}
 }
 
-// checkTakeover checks that fast reclaim takes partitions only from an instance that has not renewed
-// since the new instance with its client ID joined (exception 1 of S3).
+// checkTakeover checks that FastReclaim takes partitions only from a member that has not renewed its
+// lease since the new member with the same client ID joined. Such a takeover is a known exception to
+// single ownership.
 func (s *simulation) checkTakeover(e *entry, t lease.InstanceID) {
 	first, ok := s.ref.firstJoin[e.rec.Instance]
 	if !ok {
@@ -370,8 +373,8 @@ func (s *simulation) checkTakeover(e *entry, t lease.InstanceID) {
 	}
 }
 
-// checkEviction checks that no healthy instance is evicted, whatever has happened to the coordination
-// topic or to other members (L3).
+// checkEviction checks that no healthy member is evicted, whatever has happened to the coordination
+// topic or to other members (invariant L3).
 func (s *simulation) checkEviction(e *entry, t lease.InstanceID) {
 	if !e.rec.Evict.Takeover && e.origin.by != nil && s.healthy(t) {
 		s.fail("L3", "@%d: %s evicts %s, which has had no fault for %s", e.offset, s.authorOf(e), s.names[t], s.now-s.byID[t].p.faultyUntil)
@@ -379,9 +382,9 @@ func (s *simulation) checkEviction(e *entry, t lease.InstanceID) {
 }
 
 // checkEvictJustified checks that a member evicts a peer only with evidence that the coordination topic
-// was available (L3). It must have read back one of its own records at least a TTL, by its own clock,
-// after it read the peer's last renewal. An eviction before a TTL has passed at all is left to the
-// checks of S3.
+// was available (invariant L3). The member must have read back one of its own records at least a TTL,
+// by its own clock, after it read the peer's last renewal. An eviction before a TTL has passed at all
+// is left to the checks of single ownership.
 func (a *agent) checkEvictJustified(rec *lease.Record) {
 	s, p, w := a.sim, a.p, a.p.log.World()
 	me := w.Instance(a.id)
@@ -402,7 +405,7 @@ func (a *agent) checkEvictJustified(rec *lease.Record) {
 	}
 }
 
-// checkBase checks that a Base, which restarts the group's history, ends no healthy instance (L3).
+// checkBase checks that a Base record, which restarts the group's history, removes no healthy member (invariant L3).
 func (s *simulation) checkBase(e *entry) {
 	for i := range s.ref.before.instances {
 		if t := s.ref.before.instances[i].id; s.healthy(t) {

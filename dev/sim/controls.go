@@ -8,10 +8,10 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-// operator issues pauses, drains and skips, and checks that members obey them (S8, L4).
+// operator issues pause, drain and skip commands, and checks that members obey them (invariants S8 and L4).
 type operator struct {
 	active   bool
-	commands []extension.Control // the commands accepted since the last Base, which the checks compare with
+	commands []extension.Control // the accepted commands since the group's history last restarted; the checks compare deliveries with them
 }
 
 func (s *simulation) setUpOperator() {
@@ -46,8 +46,8 @@ func (s *simulation) command() {
 	a.handle(a.m.Publish(c.Directive(), a.p.nowClocks()))
 }
 
-// trackControls updates the list of commands after the reference has applied a record. It also checks
-// acknowledgements of drains (S8).
+// trackControls updates the list of operator commands after a record was applied. It also checks that a
+// member acknowledges a drain command only once it has no subscriptions (invariant S8).
 func (s *simulation) trackControls(e *entry) {
 	o, w := &s.operator, s.ref.world
 	if !o.active || s.historyLost {
@@ -68,7 +68,7 @@ func (s *simulation) trackControls(e *entry) {
 	in, d := w.Instance(e.rec.Instance), &e.rec.Directive
 	if d.Kind == extension.Acknowledge && o.last(d.Next, ofClient(in.Client)).Kind == extension.Drain {
 		s.table.branch(drainedBranch)
-		if len(in.Interests) > 0 && !s.ref.resurrected[in.ID] { // S7 exempts an ended instance that a late duplicate of its Join has created again
+		if len(in.Interests) > 0 && !s.ref.resurrected[in.ID] { // a former member that a late duplicate of its Join has re-created is exempt (invariant S7)
 			s.fail("S8", "@%d: %s acknowledges its drain, but still has subscriptions", e.offset, s.authorOf(e))
 		}
 	}
@@ -88,9 +88,10 @@ func ofClient(client string) func(extension.Control) bool {
 	return func(c extension.Control) bool { return c.Client == client }
 }
 
-// applyControls applies skips and pauses, as a worker does before a delivery. It reports whether the
-// partition may deliver. A skipped message counts as finished as of the command's offset in the
-// coordination topic, so S4 fails if a skip outlasts an ordinary Seek.
+// applyControls applies the operator's skips and pauses, as a worker does before a delivery. It reports
+// whether the partition may deliver. A skipped message counts as finished as of the command's offset in
+// the coordination topic. So if a skip wrongly stays in effect after a later Seek, the check for lost
+// messages fails (invariant S4).
 func (a *agent) applyControls(r *partitionReader) bool {
 	controls := a.p.log.Extension().Controls()
 	for _, skip := range controls.Skips(r.part.key) {
@@ -109,7 +110,7 @@ func (a *agent) applyControls(r *partitionReader) bool {
 }
 
 // checkControls fails if a message is delivered despite a pause or skip that its owner has read, or
-// that a tool would report as being in effect (S8).
+// that an operator would be told is in effect (invariant S8).
 func (s *simulation) checkControls(a *agent, r *partitionReader) {
 	o, k, readTo := &s.operator, r.part.key, a.p.log.World().Last()
 	if len(o.commands) == 0 || s.historyLost || s.ref.takenOver[a.id] {
@@ -144,7 +145,7 @@ func (a *agent) drainedByOperator() bool {
 	return drained
 }
 
-// checkInEffect fails if an operator's command has not taken effect although the group has settled (L4).
+// checkInEffect fails if an operator's command has not taken effect although the group has settled (invariant L4).
 func (s *simulation) checkInEffect() {
 	if s.historyLost || s.upgrade {
 		return

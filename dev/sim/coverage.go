@@ -10,9 +10,9 @@ import (
 // coverageBits is the size of the bitmap into which coverage points are hashed.
 const coverageBits = 1 << 18
 
-// Coverage is a set of coverage points, which stand for situations that runs have reached. A point is
-// either a row of the Table with the magnitude of its count, or a combination of an event, the stage of
-// the member that it concerns, and the latest faults.
+// Coverage is the set of situations that simulation runs have reached. Each situation is a coverage
+// point, of one of two kinds. One is a row of the coverage Table, with roughly how often it occurred.
+// The other is an event, combined with what the affected member was doing and with the latest faults.
 type Coverage struct {
 	bits  [coverageBits / 64]uint64
 	Count int
@@ -56,7 +56,7 @@ const (
 	deadStage
 	frozenStage
 	suspendedStage
-	noWorldStage // its process has no world state
+	noWorldStage // its process has not built a world state
 	endedStage
 	leavingStage
 	leaseExpiredStage

@@ -8,7 +8,8 @@ import (
 
 // publishCrashReports writes the crash reports that the MaxCrashes option uses, for partitions whose
 // last owner was evicted. It does so in an eighth of the runs. The reports must not break any
-// invariant, and a message may be blamed only after the report's author was evicted (S10).
+// invariant, and a message may be blamed for a crash only after the report's author was evicted
+// (invariant S10).
 func (a *agent) publishCrashReports(now member.Now) {
 	s := a.sim
 	if a.stopped || s.cfg.Seed%8 != 6 {

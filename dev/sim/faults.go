@@ -141,7 +141,7 @@ func (s *simulation) chooseFaultWeights() {
 	for _, k := range []faultKind{allLeaveFault, allCrashFault, allSilentFault, baseWaitOutageFault, brokerClockFault, recreateTopicFault, growTopicFault} {
 		s.weights[k] *= 0.3
 	}
-	if s.period > lease.MaxTTL*3/2 { // few runs are long enough for these two faults, so favour them here
+	if s.period > lease.MaxTTL*3/2 { // few runs are long enough for the two faults below, so make them more frequent in such a run
 		s.weights[allSilentFault] *= 6
 		s.weights[baseWaitOutageFault] *= 4
 	}

@@ -7,8 +7,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// These are the kinds of injected records, which no member wrote. The kinds listed in harmless must not
-// change any world state (S7).
+// These are the kinds of record that the simulator injects, and that no member wrote. Those in the list
+// named harmless must not change any world state (invariant S7).
 const (
 	injectedGarbage       = "garbage"
 	injectedUnknownAuthor = "unknown author"
@@ -63,7 +63,7 @@ func (s *simulation) injectRecord(k faultKind) bool {
 		if a == nil || w.Instance(a.id) == nil {
 			return false
 		}
-		const laterRecords = 1 << 24 // more than a member writes in a run, so that the jump is still too large for a late duplicate
+		const laterRecords = 1 << 24 // more than a member writes in a run, so that the jump in the sequence number is still too large when a duplicate arrives late
 		s.appendInjected(injectedSeqJump, 0, s.someRecord(a.id, w.Instance(a.id).Seq+lease.MaxSeqJump+laterRecords+s.rng.Uint64N(1000)))
 	case absurdJoinFault:
 		rec := s.someRecord(s.randomID(), 1)
@@ -97,7 +97,7 @@ func (s *simulation) injectRecord(k faultKind) bool {
 		d := s.between(0, s.ttl/2)
 		base := lease.Record{Kind: lease.KindBase, Base: lease.Base{Seen: w.Last() - 1 - s.rng.Int64N(3), TokenBase: s.brokerMillis() << 20}}
 		s.after(d, func() {
-			if s.ref.world == w { // otherwise records were lost, and the Base may no longer be stale
+			if s.ref.world == w { // otherwise the topic has lost records meanwhile, so this outdated Base record could be valid again
 				s.appendInjected(injectedStaleBase, 0, base)
 			}
 		})
@@ -144,7 +144,8 @@ func (s *simulation) someRecord(id lease.InstanceID, seq uint64) lease.Record {
 	return rec
 }
 
-// endedAuthor writes a record in the name of an instance that has ended or is parked.
+// endedAuthor writes a record in the name of a member that has left or was evicted, even if its
+// partitions are still reserved.
 func (s *simulation) endedAuthor() bool {
 	var ended []lease.InstanceID
 	for _, e := range slices.Backward(s.log.entries) {
@@ -180,9 +181,9 @@ func (s *simulation) lateCopy() bool {
 	return true
 }
 
-// injectWrongHash appends a heartbeat with a wrong rolling hash, in the name of a new instance. Each
-// process that reads the heartbeat rereads the coordination topic, and finds that its own hash is
-// correct.
+// injectWrongHash appends a heartbeat with a wrong hash of the group's history, in the name of a new
+// member. Each process that reads the heartbeat rereads the coordination topic, and finds that its own
+// hash is correct.
 func (s *simulation) injectWrongHash() bool {
 	if s.ref.world.Last() < 0 {
 		return false
@@ -231,7 +232,7 @@ func (s *simulation) useTool() bool {
 	id := s.newTool(client)
 	soon := s.between(0, s.ttl/2)
 	switch toolCase {
-	case 0: // a takeover from an instance with the same client ID, although that has renewed since the tool joined
+	case 0: // try to take over the partitions of a member with the same client ID, although that member has since renewed its lease
 		s.after(soon, func() {
 			i, me := w.Instance(other.id), w.Instance(id)
 			if i != nil && me != nil && i.Renewed > me.FirstJoin && s.ref.world == w {
@@ -264,7 +265,7 @@ func (s *simulation) useTool() bool {
 				}})
 			}
 		})
-	case 5: // a Claim of all held and parked partitions, then a Release and an offset for one that it does not hold
+	case 5: // a Claim of all owned and reserved partitions, then a Release and an offset for one that the author does not own
 		rec := lease.Record{Kind: lease.KindClaim, Instance: id, Seq: 2}
 		for k := range w.Leases() {
 			rec.Claim.Keys = append(rec.Claim.Keys, k)
@@ -276,7 +277,7 @@ func (s *simulation) useTool() bool {
 		s.appendInjected(injectedByTool, soon, lease.Record{Kind: lease.KindDirective, Instance: id, Seq: 2, Directive: lease.Directive{
 			Kind: lease.Seek, Key: key, TopicID: t.id, Next: s.rng.Int64N(20), Epoch: lease.NoEpoch,
 		}})
-	case 7: // outdated offsets for a re-created topic that only the tool uses
+	case 7: // outdated offsets for a re-created topic that no real member uses
 		s.reportStaleOffsets(id, soon)
 	}
 	return true
@@ -316,7 +317,7 @@ func (s *simulation) offsetReportByNonOwner(id lease.InstanceID, key lease.Key, 
 	}}}}
 }
 
-// someEndedInstance returns an ended instance that the reference still remembers, or else a random ID.
+// someEndedInstance returns the ID of a former member that the world state still remembers, or else a random ID.
 func (s *simulation) someEndedInstance() lease.InstanceID {
 	for _, e := range slices.Backward(s.log.entries) {
 		if e.group && !e.rec.Instance.IsZero() {

@@ -5,10 +5,11 @@ import (
 	"math/rand/v2"
 )
 
-// Guide chooses schedules by coverage. Every second schedule is a new seed, and the others are
-// mutations of schedules that reached new coverage. Its choices depend only on the first seed and on
-// the results passed to Learn, in order. A run is therefore repeatable with any number of goroutines,
-// provided that each generation is chosen before any of its schedules runs.
+// Guide chooses which simulation runs to try next, as a coverage-guided fuzzer does. Each run is
+// described by a Schedule: a seed, plus overrides of parameters. Every second schedule is a new seed,
+// and the others are mutations of schedules that reached new coverage. The choices depend only on the
+// first seed and on the results passed to Learn, in order. They are therefore repeatable with any
+// number of goroutines, provided that each batch is chosen before any of its schedules runs.
 type Guide struct {
 	rng    *rand.Rand
 	plain  bool
@@ -17,7 +18,8 @@ type Guide struct {
 	Seen   Coverage
 }
 
-// parent is a schedule that reached new coverage, and so is worth mutating.
+// parent is a Schedule (a seed with parameter overrides) whose run reached new coverage, so variations
+// of it are worth trying.
 type parent struct {
 	schedule Schedule
 	worth    float64 // its new coverage relative to its length, because long runs cost more
@@ -28,7 +30,7 @@ func NewGuide(first uint64, plain bool) *Guide {
 	return &Guide{rng: rand.New(rand.NewPCG(first, 0x6775696465)), plain: plain, next: first}
 }
 
-// Next chooses a generation of n schedules.
+// Next chooses the next batch of n simulation runs.
 func (g *Guide) Next(n int) []Schedule {
 	list := make([]Schedule, n)
 	for i := range list {
@@ -45,7 +47,8 @@ func (g *Guide) Next(n int) []Schedule {
 // NextSeed returns the first seed that has not been chosen yet.
 func (g *Guide) NextSeed() uint64 { return g.next }
 
-// choose draws four schedules from the corpus, and returns the one with the highest worth.
+// choose picks four random schedules from the corpus, and returns the one that found the most new
+// coverage for its length.
 func (g *Guide) choose() Schedule {
 	best := &g.corpus[g.rng.IntN(len(g.corpus))]
 	for range 3 {
@@ -69,5 +72,6 @@ func (g *Guide) Learn(res *Result) {
 	}
 }
 
-// maxSettings limits the settings of a mutated schedule, so that its printed form stays short.
+// maxSettings is the most parameters that a generated Schedule may override. It keeps the command that
+// repeats a failed run short.
 const maxSettings = 10

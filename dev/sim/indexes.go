@@ -9,21 +9,23 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/search"
 )
 
-// In one run of eight, a worker of another group writes records and indexes to the same partition of
-// the coordination topic. An index lists each group's last offset, so that a search for a base can skip
-// records. These indexes may be lost, stale or wrong.
+// In one run of eight, a worker of another group writes to the same partition of the coordination
+// topic. Its records include indexes, which list each group's last offset, so that a starting worker
+// can skip records when it searches for its group's history. These indexes may be lost, stale or wrong.
 //
-// After the usual faults, the whole group falls silent a few times. New processes then search by those
-// indexes, while earlier members come back. The simulation has no offsets in Kafka that could expose a
-// wrong index, and S1 to S3 must hold in spite of one.
+// After the usual faults, the whole group stops writing a few times. New processes then search with
+// those indexes, while earlier members come back. The simulation has no offsets in Kafka that could
+// expose a wrong index. Even so, all processes must agree on the world state, and no partition may have
+// two owners (invariants S1 to S3).
 
-// indexQuality says what is wrong with the indexes of a run.
+// indexQuality says what is wrong with a run's index records, which list each group's last offset in
+// the coordination topic.
 type indexQuality int
 
 const (
 	noIndexes    indexQuality = iota
 	lostIndexes               // the indexes are correct, but some are lost
-	staleIndexes              // their author misses truncations
+	staleIndexes              // the author of the indexes does not notice truncations
 	wrongIndexes              // their contents are random
 )
 
@@ -38,7 +40,8 @@ type neighbour struct {
 
 func (n *neighbour) hasBadIndexes() bool { return n.quality >= staleIndexes }
 
-// setUpNeighbour adds a neighbour to some runs. It returns the function to call when the period of faults ends.
+// setUpNeighbour adds a worker of another group to some runs. It returns the function to call when the
+// period of faults ends.
 func (s *simulation) setUpNeighbour() (afterFaults func()) {
 	n := &s.neighbour
 	switch {
@@ -51,13 +54,13 @@ func (s *simulation) setUpNeighbour() (afterFaults func()) {
 	}
 	n.cursor, n.window, n.loss = s.log.start, 50<<s.rng.IntN(5), pick(s, []float64{0, 0.5, 0.95})
 	n.indexer = search.NewIndexer(topicID, &s.log, n.cursor)
-	s.weights[retentionFault] /= 10 // make retention rare: a search can skip offsets only if there is a base before them, which retention would remove
+	s.weights[retentionFault] /= 10 // make retention rare: a starting worker skips offsets only if its group's history begins before them, and retention would remove that
 	s.neighbourWrites()
 	s.every(3*time.Second, s.neighbourWrites)
 	return func() { s.fallSilent(1 + s.rng.IntN(3)) }
 }
 
-// neighbourWrites appends some of the neighbour's records, and an index.
+// neighbourWrites appends some records of another group, and an index of each group's last offset.
 func (s *simulation) neighbourWrites() {
 	n := &s.neighbour
 	if s.faultsEnded || s.log.down {
@@ -65,8 +68,8 @@ func (s *simulation) neighbourWrites() {
 	}
 	s.neighbourFills(1 + s.rng.Int64N(4*n.window))
 	if n.quality == staleIndexes && n.cursor == s.log.end() && s.chance(0.1) {
-		// A truncation removes records that only the neighbour has read. The neighbour then misses the
-		// new records that reuse those offsets.
+		// Simulate a truncation of records that only the other group's worker has read. That worker
+		// then misses the new records that reuse those offsets.
 		end := s.log.end()
 		s.neighbourFills(1 + s.rng.Int64N(30*n.window))
 		s.log.cut(end)
@@ -84,7 +87,8 @@ func (s *simulation) neighbourWrites() {
 	s.wakeReaders()
 }
 
-// neighbourFills appends the given number of the neighbour's records, and lets its indexer read to the end.
+// neighbourFills appends the given number of another group's records, and brings that group's index of
+// the topic up to date.
 func (s *simulation) neighbourFills(records int64) {
 	n := &s.neighbour
 	s.uid++
@@ -129,9 +133,9 @@ func (s *simulation) fallSilent(times int) {
 	s.after(silence+spread+s.between(0, 3*s.ttl), func() { s.fallSilent(times - 1) })
 }
 
-// jumpBrokerClock advances the broker's clock by hours. It declines if that could make a valid lease
-// look expired, either to a process that waits for a base (rule a in docs/contributing/protocol.md §7)
-// or to a search that meets a wrong index. The protocol assumes that neither happens.
+// jumpBrokerClock advances the broker's clock by hours. It does nothing if that could make a valid
+// lease look expired to a starting process, which judges the age of records by their timestamps. The
+// protocol assumes that this never happens (docs/contributing/protocol.md §7).
 func (s *simulation) jumpBrokerClock() bool {
 	if e := s.log.before(s.log.end()); e != nil && s.now-e.real-s.outageTimeSince(e.real) < lease.MaxTTL {
 		for _, p := range s.procs {
@@ -166,8 +170,9 @@ func (l *virtualLog) Decode(value []byte, rec *lease.Record) {
 // StartsAsProbe implements search.Decoder.
 func (l *virtualLog) StartsAsProbe([]byte) bool { return true }
 
-// markVoid marks the records that valid gaps remove from the group's history. It reports whether the
-// mark of any record other than a Probe has changed. It shares no code with package search.
+// markVoid marks the records that are removed from the group's history by gap records, in which a
+// starting worker declares the offsets that it skipped. It reports whether any mark has changed,
+// ignoring Probe records. It shares no code with package search.
 func (l *virtualLog) markVoid() (changed bool) {
 	below := l.end() // the history continues below this offset
 	for i := len(l.entries) - 1; i >= 0; i-- {
@@ -192,7 +197,8 @@ func (e *entry) isGap() bool {
 	return e.group && e.rec.Kind == lease.KindProbe && 0 < e.rec.Probe.Gap.To && e.rec.Probe.Gap.To <= e.offset
 }
 
-// applyGap applies a gap record to the reference, which is rebuilt if the gap removes records.
+// applyGap handles a gap record, in which a starting worker declares the offsets that it skipped. If
+// those hold records of the group, it rebuilds the reference world state without them.
 func (s *simulation) applyGap(e *entry) {
 	if !s.log.markVoid() {
 		return

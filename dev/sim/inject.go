@@ -64,7 +64,7 @@ func (s *simulation) injectFreeze(k faultKind) bool {
 		p.freeze(s.between(s.ttl/2, 3*s.ttl), false)
 	case suspendFault:
 		if s.now-p.wallSetBackAt < 2*s.maxTTL && p.wallSetBackAt > 0 {
-			return false // a backward step of the wall clock hides a suspension until the next tick (exception 3 of S3)
+			return false // setting the wall clock back hides a suspension until the next tick, which is a known exception to single ownership
 		}
 		p.freeze(s.between(s.ttl/10, 3*s.ttl), true)
 	case wallForwardFault:
@@ -72,7 +72,7 @@ func (s *simulation) injectFreeze(k faultKind) bool {
 		p.markFaultyUntil(s.now + s.ttl)
 	case wallBackFault:
 		if p.suspensionUnread() {
-			return false // a backward step of the wall clock would hide the recent suspension (exception 3 of S3)
+			return false // setting the wall clock back would hide the recent suspension, which is a known exception to single ownership
 		}
 		p.clock.wall -= s.between(0, 10*time.Minute)
 		p.wallSetBackAt = s.now
@@ -219,9 +219,9 @@ func (s *simulation) dropWrites(p *process, d time.Duration) {
 	})
 }
 
-// silenceAll silences all processes for longer than a new process waits for a base, and starts a new
-// process that finds no base. That process writes a Base, which restarts the group's history while the
-// others still exist.
+// silenceAll keeps all processes from writing, and starts a new process that finds no starting point
+// for the world state. The silence lasts so long that the new process restarts the group's history with
+// a Base record, while the others still exist.
 func (s *simulation) silenceAll() bool {
 	ps := s.alive()
 	if len(ps) == 0 || s.log.end()-s.log.start < 2 || s.now+lease.MaxTTL > s.period {
@@ -240,9 +240,10 @@ func (s *simulation) silenceAll() bool {
 	return true
 }
 
-// outageDuringBaseWait starts a process that finds no base. Once that has read back its first Probe,
-// the coordination topic becomes unreachable for longer than the wait for a base. The process must not
-// count the outage as silence of the group.
+// outageDuringBaseWait starts a process that finds no starting point for the world state, and so
+// requests a snapshot. Once it has read that request back, the coordination topic becomes unreachable
+// for longer than the process would wait. The process must not conclude from the outage that the group
+// is gone.
 func (s *simulation) outageDuringBaseWait() bool {
 	if len(s.alive()) == 0 || s.log.end()-s.log.start < 2 || s.now+lease.MaxTTL > s.period || s.atMaxProcs() {
 		return false
@@ -337,7 +338,7 @@ func (s *simulation) injectLogFault(k faultKind) bool {
 }
 
 // truncate removes the newest records, even acknowledged ones, as an unclean leader election does. This
-// is exception 2 of S3. With blind, fetches do not report the truncation.
+// is a known exception to single ownership. If blind is true, fetches do not report the truncation.
 func (s *simulation) truncate(blind bool) bool {
 	l := &s.log
 	n := 1 + s.rng.Int64N(8)
@@ -354,8 +355,8 @@ func (s *simulation) truncate(blind bool) bool {
 	return true
 }
 
-// rebuildReference rebuilds the reference world state after the group's history has lost the records
-// from offset cut on.
+// rebuildReference rebuilds the reference world state after the group's history has lost all records
+// from the given offset on.
 func (s *simulation) rebuildReference(cut int64) {
 	l, r := &s.log, &s.ref
 	s.historyLost, r.chain = true, 0

@@ -17,22 +17,23 @@ type Liveness struct {
 	Delayed                 int64         // how often a member delayed the handover of partitions that had returned to it, also during faults
 }
 
-// moveCount compares the handovers with those that the assignment requires. pending is the number of
-// moves in the assignment of the latest reference world state. A required handover lowers it by one.
-// Only a member that joins, leaves or changes its subscriptions may raise it.
+// moveCount compares the handovers with those that the assignment requires. The field pending is the
+// number of moves that the current assignment still requires. A required handover lowers that number by
+// one. Only a member that joins, leaves or changes its subscriptions may raise it.
 type moveCount struct {
 	pending   int64
 	plan      *policy.Plan
 	targets   map[lease.Key]lease.InstanceID
 	changes   []change
-	unblocked int64 // the moves that the latest Release added to the assignment just by showing that its author is alive
+	unblocked int64 // the moves that the latest Release added to the assignment as a side effect; see beforeRelease
 }
 
-// change is a record that changed the assignment, other than by completing its own moves.
+// change is a record that changed the assignment in some way other than by completing a move that the
+// assignment required.
 type change struct {
 	offset int64
 	known  lease.InstanceID // the member that could foresee the change: the author, if the record is a Release that only moves partitions
-	readTo int64            // how far that member had read; other records that it wrote from the same offset could not allow for the change
+	readTo int64            // the offset up to which the author had read; its other records from that moment could not take the change into account
 }
 
 // changedSince reports whether the assignment has changed after an offset in a way that member id could not foresee.
@@ -48,7 +49,7 @@ func (c *moveCount) changedSince(offset int64, id lease.InstanceID) bool {
 	return false
 }
 
-// read stores the moves of an assignment that have a target. It returns those that the previous
+// read stores those moves of an assignment that name a new owner. It returns the ones that the previous
 // assignment did not have.
 func (c *moveCount) read(plan *policy.Plan) (newMoves []policy.Move) {
 	before := c.targets
@@ -108,8 +109,8 @@ func (a *agent) hasMaximum() bool {
 	return slices.ContainsFunc(a.config.wanted.Interests, func(in lease.Interest) bool { return in.Max > 0 })
 }
 
-// madeRoomFor counts the new moves to an agent that has a maximum and has just released partitions. An
-// assignment omits the moves for which there is no room yet. The agent may be nil.
+// madeRoomFor counts the new moves to a member that has MaximumClaims and has just released partitions.
+// They are new because an assignment omits a move until its target has room. The argument a may be nil.
 func madeRoomFor(a *agent, newMoves []policy.Move) (moves int64) {
 	for _, mv := range newMoves {
 		if a != nil && mv.To == a.id && a.hasMaximum() {
@@ -119,9 +120,9 @@ func madeRoomFor(a *agent, newMoves []policy.Move) (moves int64) {
 	return moves
 }
 
-// waitingAt counts the new moves away from a member that has just reached its maximum. An assignment
-// omits a move while its target has no room. The move appears once the current holder is full too, and
-// so has to free the partition.
+// waitingAt counts the new moves away from a member that has just reached its MaximumClaims. An
+// assignment omits a move while the target has no room. Once the current owner is full too, it has to
+// free the partition, and so the move appears.
 func waitingAt(receiver lease.InstanceID, newMoves []policy.Move) (moves int64) {
 	for _, mv := range newMoves {
 		if mv.From == receiver && mv.Indirect && !mv.Forced {
@@ -132,14 +133,14 @@ func waitingAt(receiver lease.InstanceID, newMoves []policy.Move) (moves int64) 
 }
 
 // addsFixedLoad reports whether a partition that was handed over adds to its new owner's load, but
-// cannot be moved for balance. With BalanceByLoad, that applies to a partition or set with an unfit
-// mark. The other partitions are balanced around it.
+// cannot be moved for balance. With BalanceByLoad, that is so if a member is marked as unfit for the
+// partition or its co-partitioned set, as after a stall. The other partitions are balanced around it.
 func (s *simulation) addsFixedLoad(k lease.Key) bool {
 	return s.options&lease.BalanceByLoad != 0 && s.ref.world.HasMark(k)
 }
 
-// noteMoves counts the moves of a record, and updates the bound on moves. It fails if there are more
-// moves than the assignments required (L2).
+// noteMoves counts the partitions that a record moves, and updates the limit on moves. It fails if
+// there are more moves than the assignments required (invariant L2).
 func (s *simulation) noteMoves(e *entry) {
 	c := &s.ref.moved
 	moved, freed, pinned, planned := false, false, false, int64(0)
@@ -171,7 +172,7 @@ func (s *simulation) noteMoves(e *entry) {
 	before := c.pending
 	newMoves := c.read(plan)
 	s.tracePlan(plan)
-	if len(newMoves) > 0 || !moved || pinned { // a partition that becomes pinned can also make a move unnecessary
+	if len(newMoves) > 0 || !moved || pinned { // a partition that its new owner has claimed manually, or that cannot move, can also make another move unnecessary
 		ch := change{offset: e.offset}
 		if e.rec.Kind == lease.KindRelease && !pinned && c.unblocked == 0 && !s.hasDeadOrDuplicateClients() {
 			ch.known, ch.readTo = e.rec.Instance, e.origin.readTo
@@ -180,15 +181,15 @@ func (s *simulation) noteMoves(e *entry) {
 	}
 	switch {
 	case !moved && freed:
-		// The record freed partitions so that members can swap them. Their moves leave the assignment
-		// without counting as handovers. Like a handover, though, they give the author room for new
-		// moves.
+		// The record freed partitions so that members can swap them. The assignment then no longer
+		// lists those moves, although no handover was counted. As after a handover, the author has room
+		// to receive more partitions.
 		s.live.MovesBound += max(c.pending-before, madeRoomFor(e.origin.by, newMoves))
 	case !moved:
 		s.live.MovesBound += max(0, c.pending-before)
 	case pinned || s.hasDeadOrDuplicateClients():
-		// A partition that its new owner pins, or that adds a fixed load, changes the assignment of the
-		// other partitions.
+		// If the new owner has claimed the partition manually, or the partition cannot be moved for
+		// balance, the assignment of the other partitions changes.
 		s.live.MovesBound += max(0, c.pending-(before-planned))
 	default:
 		s.live.MovesBound += c.unblocked + madeRoomFor(e.origin.by, newMoves) + waitingAt(receiver, newMoves)
@@ -214,12 +215,12 @@ func (s *simulation) bounds() (owned, balanced time.Duration) {
 	longest, shortest := s.maxTTL, s.maxTTL
 	reclaims := false
 	for i := range w.Instances() {
-		longest = max(longest, i.TTL) // a parked instance's TTL is its grace period
+		longest = max(longest, i.TTL) // for a member that has left to restart, the TTL is how long its partitions stay reserved
 		shortest = min(shortest, i.TTL)
 	}
 	for _, a := range s.agents {
 		if a.leaving {
-			longest = max(longest, 4*s.ttl) // it may park, with a grace period of up to four TTLs
+			longest = max(longest, 4*s.ttl) // it may leave to restart, and keep its partitions reserved for up to four TTLs
 		}
 		reclaims = reclaims || a.config.wanted.FastReclaim
 	}
@@ -228,19 +229,19 @@ func (s *simulation) bounds() (owned, balanced time.Duration) {
 	// one is written again after the request timeout.
 	owned = max(s.ttl*5/4, s.maxTTL) + timeout
 	owned += s.startupTime(longest) + s.catchUpTime()
-	// A dead instance is evicted after a TTL of silence. If TTLs differ, some members heartbeat too
-	// rarely to measure a short TTL. They start counting only once the members before them in the
-	// rendezvous order are known to be dead.
+	// A dead member is evicted after a TTL of silence. If TTLs differ, some members heartbeat too
+	// rarely to measure a short TTL. Members evict in a fixed order, and such a member starts counting
+	// only once those before it are known to be dead.
 	eviction := onSlowestClock(longest)
 	if shortest < longest {
 		eviction *= 2
 	}
 	eviction += time.Duration(len(s.agents)) * 50 * time.Millisecond
 	owned += max(eviction, s.lastAppChange-s.now)
-	// The freed partitions are then claimed. The first member in turn claims immediately, and each
-	// further one a turn later. A member whose Claim was rejected retries after a second. Fast reclaim
-	// waits a second for the old instance to respond. Partitions inherited from an instance with the
-	// same client ID are held for 5 s, so that consumers can subscribe.
+	// The freed partitions are then claimed. Members try in a fixed order: the first immediately, and
+	// each further one after a delay (the variable turn). A member whose Claim was rejected retries
+	// after a second. FastReclaim waits a second for the old process to respond. Partitions inherited
+	// from a member with the same client ID are held for 5 s, so that consumers can subscribe.
 	turn := max(onSlowestClock(3*trip), 50*time.Millisecond)
 	owned += time.Duration(len(s.agents))*turn + onSlowestClock(time.Second)
 	if reclaims {
@@ -249,7 +250,7 @@ func (s *simulation) bounds() (owned, balanced time.Duration) {
 	if reclaims || s.hasDuplicateClients(w) || s.holdsUnsubscribedReclaim(w) {
 		owned += onSlowestClock(5 * time.Second)
 	}
-	// A member that released a partition as unfit claims it again within a minute.
+	// A member that gave up a partition because its handler stalled claims it again within a minute.
 	if s.marked(w) {
 		owned += onSlowestClock(time.Minute)
 	}
@@ -301,8 +302,9 @@ func (s *simulation) catchUpTime() (d time.Duration) {
 }
 
 // startupTime returns how long the processes without a world state need to build one. A process that
-// has discarded its world state first waits a TTL. It then searches for a base and, if there is none,
-// waits for the silence that lets it write one.
+// has discarded its world state first waits a TTL. It then searches the coordination topic for a
+// starting point. If there is none, it waits until the group has been silent for long enough to restart
+// the history.
 func (s *simulation) startupTime(longest time.Duration) (d time.Duration) {
 	silence := time.Duration(0)
 	if s.log.start > 0 {
@@ -346,9 +348,10 @@ func (s *simulation) extendBounds() {
 	s.live.BalancedBound = max(s.live.BalancedBound, s.now-s.faultsEndedAt+balanced)
 }
 
-// awaitSettled checks periodically whether every partition is owned (L1) and whether the group has
-// settled (L2). It ends the run once the group has stayed settled for long enough. since is the time at
-// which the group last became settled, and moves is the number of Claims and Releases at that time.
+// awaitSettled checks periodically whether every partition is owned (invariant L1) and whether
+// partitions have stopped moving (invariant L2). It ends the run once both have held for long enough.
+// The argument since is when they last began to hold, and moves is the number of Claims and Releases at
+// that time.
 func (s *simulation) awaitSettled(since time.Duration, moves int64) {
 	s.after(s.checkInterval(), func() {
 		if !slices.ContainsFunc(s.procs, func(p *process) bool { return p.phase != dead }) {
@@ -383,8 +386,8 @@ func (s *simulation) awaitSettled(since time.Duration, moves int64) {
 	})
 }
 
-// hasDuplicateClients reports whether two instances that have not ended share a client ID. One may then
-// inherit the partitions of the other, which has parked or is leaving.
+// hasDuplicateClients reports whether two members in the world state share a client ID. One may then
+// inherit the partitions of the other, if that is leaving or has left to restart.
 func (s *simulation) hasDuplicateClients(w *lease.World) bool {
 	clients := map[string]bool{}
 	for i := range w.Instances() {
@@ -396,8 +399,8 @@ func (s *simulation) hasDuplicateClients(w *lease.World) bool {
 	return false
 }
 
-// holdsUnsubscribedReclaim reports whether any member that has reclaimed parked partitions holds a
-// partition that it does not subscribe to.
+// holdsUnsubscribedReclaim reports whether a member that has taken back its reserved partitions after a
+// restart owns a partition that it does not subscribe to.
 func (s *simulation) holdsUnsubscribedReclaim(w *lease.World) bool {
 	for k, l := range w.Leases() {
 		if a := s.byID[l.Instance]; a != nil && a.reclaimedParked && !a.subscribesToKey(k) {
@@ -407,7 +410,8 @@ func (s *simulation) holdsUnsubscribedReclaim(w *lease.World) bool {
 	return false
 }
 
-// marked reports whether any partition or topic has an unfit mark.
+// marked reports whether any member is marked as unfit for a partition or topic, as it is after its
+// handler stalled there.
 func (s *simulation) marked(w *lease.World) bool {
 	for _, t := range s.topics {
 		for n := lease.WholeTopic; n < t.count; n++ {

@@ -10,7 +10,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// runWithoutFaults runs a simulation with no random faults, and calls after just when the period of faults has ended.
+// runWithoutFaults runs a simulation with no random faults. It calls the given function at the moment
+// when faults would normally end.
 func runWithoutFaults(seed uint64, after func(s *simulation)) *simulation {
 	s := newSimulation(Config{Schedule: Schedule{Seed: seed}.with(members, 3).with(keys, 8).with(numFaults, 0).with(ttlMillis, 1000)})
 	s.setUp()
@@ -27,7 +28,8 @@ func runWithoutFaults(seed uint64, after func(s *simulation)) *simulation {
 }
 
 // The test freezes a process after the faults have ended. Its partitions pass to the others, but the
-// process itself never recovers. L1 must fail as soon as the time bound has passed.
+// process itself never recovers. The simulator must report a liveness violation (invariant L1) as soon
+// as the time allowed for recovery has passed.
 func TestLivenessCheckFailsOnTimeIfAProcessStaysFrozen(t *testing.T) {
 	s := runWithoutFaults(1, func(s *simulation) {
 		p := s.alive()[0]

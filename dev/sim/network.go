@@ -58,20 +58,20 @@ type outgoing struct {
 }
 
 // producer sends records in order, and retries each until it is acknowledged, so each is appended at
-// least once. With a window above one, records can overtake each other. A delayed request can append a
-// duplicate after newer records.
+// least once. With more than one request in flight, records can overtake each other. A delayed request
+// can append a duplicate after newer records.
 type producer struct {
 	p        *process
 	a        *agent // the agent that receives the acknowledgements, or nil
-	run      int    // the run of the process that the producer belongs to
+	run      int    // which start of the process created the producer; see process.run
 	window   int
 	timeout  time.Duration
 	waiting  []*outgoing
 	inFlight int
 }
 
-// attempter is a member that is notified of each attempt to send a record. BREAK=attempt uses it to
-// break the rule that a retry keeps the start time of the first attempt.
+// attempter is a member that is notified of each attempt to send a record. Only the deliberate bug
+// BREAK=attempt uses it, to count a lease from a retry instead of from the first attempt.
 type attempter interface {
 	Attempted(seq uint64, now member.Now)
 }

@@ -66,9 +66,9 @@ func (s *simulation) withOptions(interests []lease.Interest) []lease.Interest {
 	return interests
 }
 
-// reportLoad has each owner publish message rates that are proportional to 1/rank. The busiest
-// partition changes every two TTLs. The reports stop when the faults end, so that the bound on moves
-// applies to a fixed load.
+// reportLoad has each owner publish skewed message rates: the nth busiest partition has 1/n of the
+// highest rate. The busiest partition changes every two TTLs. The reports stop when the faults end, so
+// that the limit on moves applies to a fixed load.
 func (s *simulation) reportLoad() {
 	if s.options&lease.BalanceByLoad == 0 || s.faultsEnded {
 		return
@@ -95,8 +95,8 @@ func (p *process) currentPlan() *policy.Plan {
 }
 
 // checkSets fails if two members deliver the same partition number of co-partitioned topics, or if a
-// member delivers from a co-partitioned set that it holds only in part (S9). The check does not rely on
-// policy.Planner to say which topics are co-partitioned.
+// member delivers from a co-partitioned set that it owns only in part (invariant S9). The check does
+// not rely on policy.Planner to say which topics are co-partitioned.
 func (s *simulation) checkSets(a *agent) {
 	if s.options&lease.CoPartition == 0 || len(a.deliverable) == 0 || !a.seesAllCoPartitioned() {
 		return
@@ -123,7 +123,8 @@ func (s *simulation) checkSets(a *agent) {
 }
 
 // seesAllCoPartitioned reports whether, as far as the agent has read, all subscribers co-partition all
-// topics. It is false if an old member, a whole-topic lease or too low a maximum prevents that.
+// topics. It is false if a member of an older release, a whole-topic claim or too low a MaximumClaims
+// prevents that.
 func (a *agent) seesAllCoPartitioned() bool {
 	w, topics := a.p.log.World(), a.sim.topics
 	for in := range w.Instances() {
@@ -143,8 +144,8 @@ func (a *agent) seesAllCoPartitioned() bool {
 	})
 }
 
-// usage returns how much of a subscription's maximum the agent uses, and that maximum. With
-// CoPartition, both count sets instead of partitions.
+// usage returns how many claims the agent has for a subscription, and the subscription's MaximumClaims.
+// With CoPartition, both count co-partitioned sets instead of partitions.
 func (a *agent) usage(w *lease.World, in lease.Interest) (used, limit int32) {
 	if in.Options&lease.CoPartition == 0 {
 		return heldCount(w, a.id, in), in.Max

@@ -14,10 +14,10 @@ type ownedKey struct {
 	epoch int64
 }
 
-// checkSingleOwner checks S3 after a step of process p. It asks p's agents which partitions they may
-// deliver, and then asks the other agents about those partitions. Between its own steps, an agent can
-// only stop delivering, when its lease deadline passes. So every overlap begins at a step of one of the
-// two agents.
+// checkSingleOwner checks, after a step of process p, that no two members may deliver the same
+// partition (invariant S3). It asks p's members which partitions they may deliver, and then asks all
+// other members about those partitions. Between its own steps, a member can only stop delivering, when
+// its lease deadline passes. So every overlap begins at a step of one of the two members.
 //
 // The check asks Member.MayDeliver, which the library itself never calls. The library has its own gate,
 // built on the same lease deadline.
@@ -49,9 +49,9 @@ func (s *simulation) checkSingleOwner(p *process) {
 	}
 }
 
-// listDeliverable appends the partitions that the agent may deliver now. It usually asks the member
-// only about running claims and about the previous list. One call in 16 asks about every partition and
-// topic.
+// listDeliverable appends the partitions that the agent may deliver now. To save time, it usually asks
+// the member only about running claims and about the partitions that were deliverable last time. One
+// call in 16 asks about every partition and topic.
 func (a *agent) listDeliverable(deliverable []ownedKey, now member.Now) []ownedKey {
 	s := a.sim
 	ask := func(k lease.Key) {
@@ -130,15 +130,16 @@ func (s *simulation) checkNoOtherOwner(a *agent, h ownedKey) {
 	}
 }
 
-// checkConflicts fails if one of others, whose partitions or topics overlap h, may still deliver (S3).
+// checkConflicts fails if any of the given agents may still deliver a partition or topic that overlaps
+// h (invariant S3).
 func (s *simulation) checkConflicts(a *agent, h ownedKey, others []deliverer) {
 	if b, o := s.findConflict(a, h, others); b != nil {
 		s.fail("S3", "%s (e%d) and %s (e%d) both deliver %s", s.names[a.id], h.epoch, s.names[b.id], o.epoch, keyString(h.key))
 	}
 }
 
-// findConflict returns an agent of others that may still deliver its partition, or nil. It ignores
-// overlaps that an exception of S3 allows.
+// findConflict returns one of the given agents that may still deliver its partition, or nil. It ignores
+// overlaps that the known exceptions to single ownership allow.
 func (s *simulation) findConflict(a *agent, h ownedKey, others []deliverer) (*agent, ownedKey) {
 	for _, o := range others {
 		b := o.a
@@ -251,7 +252,7 @@ func (s *simulation) checkToken(a *agent, c *claim, r *partitionReader) {
 		s.tracef("%s delivers %s:%d e%d", a.name, keyString(p.key), r.next, c.epoch)
 	}
 	if s.now < s.lossUntil {
-		return // leases may stem from lost records (exception 2 of S3)
+		return // the leases may come from records that the coordination topic has lost, and then tokens can decrease
 	}
 	token := a.p.log.World().TokenBase() + c.epoch
 	if token < p.token && !s.ref.takenOver[a.id] && !s.ref.tokensFell {

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// Parameter is one of the numbers that shape a run. All are drawn from the seed, and a Schedule may override some.
+// Parameter is one of the numbers that shape a simulation run, such as the number of members. Each is
+// chosen at random from the seed, unless the Schedule overrides it.
 type Parameter int
 
 // These are the parameters. Times are in milliseconds, or in percent of the TTL.
@@ -26,7 +27,7 @@ const (
 	fastLinks                           // 1 for a fast network
 	externalCommits                     // the percentage of claims that find an offset committed by another Kafka client
 	rejectedHeartbeats                  // the percentage of heartbeats that are rejected as too large
-	snapshotDelay                       // the longest extra delay of appending a Snapshot or Base, in ms
+	snapshotDelay                       // the longest extra delay of appending a Snapshot or Base record, in ms
 	delayedEvicts                       // the percentage of Evict records that are delayed
 	often1                              // a fault to make frequent, as its faultKind plus 1
 	often2
@@ -52,11 +53,11 @@ const (
 	large              // up to 30 processes and 400 partitions
 )
 
-// choice holds the inputs for drawing a parameter.
+// choice holds the inputs for choosing a parameter's random value.
 type choice struct {
 	rng  *rand.Rand
 	size size
-	all  [parameters]int // the parameters drawn so far
+	all  [parameters]int // the parameter values chosen so far
 }
 
 func (c *choice) chance(p float64) bool { return c.rng.Float64() < p }
@@ -70,7 +71,7 @@ func (c *choice) logUniform(a, b int) int {
 	return int(math.Exp(lo + c.rng.Float64()*(hi-lo)))
 }
 
-// ttls lists the TTLs to draw from, in ms. Repeated values are more likely.
+// ttls lists the TTLs that a run chooses from at random, in ms. Repeated values are more likely.
 var ttls = []int{300, 1000, 1000, 2000, 2000, 2000, 3000, 5000, 5000, 10_000, 10_000}
 
 // draw returns a random value for the parameter.
@@ -166,7 +167,7 @@ func (p Parameter) drawSwitch(c *choice) int {
 	return 0
 }
 
-// drawAll draws every parameter, and then applies the schedule's overrides.
+// drawAll chooses a random value for every parameter, and then applies the given overrides.
 func drawAll(rng *rand.Rand, kind size, set []Setting) [parameters]int {
 	c := choice{rng: rng, size: kind}
 	for p := range parameters {
@@ -178,7 +179,7 @@ func drawAll(rng *rand.Rand, kind size, set []Setting) [parameters]int {
 	return c.all
 }
 
-// choose draws the parameters and builds the scenario from them.
+// choose picks the run's random parameters, and builds the scenario from them.
 func (s *simulation) choose() {
 	kind := small
 	switch x := s.rng.Float64(); {

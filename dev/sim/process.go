@@ -17,8 +17,8 @@ type phase int
 
 const (
 	dead         phase = iota // not running
-	scanning                  // searching for a base
-	awaitingBase              // declaring a gap, or writing Probes because it found no base
+	scanning                  // searching the coordination topic for a starting point, such as a snapshot
+	awaitingBase              // announcing the offsets that its search skipped, or requesting a snapshot because it found no starting point
 	following                 // applying the coordination topic's records and running its members
 	waiting                   // has discarded its world state, and waits before it starts afresh
 )
@@ -50,12 +50,12 @@ type process struct {
 	log              *history.Log
 	planner          *policy.Planner
 	found            *search.Search
-	kept             []*entry    // the group's records that the search has kept
-	gap              *search.Gap // set while it waits to read back its gap record
+	kept             []*entry    // the group's records that the process has kept from its search at startup
+	gap              *search.Gap // set while it waits to read back the record that announces which offsets its search skipped
 	baseWaiter       *history.BaseWaiter
-	firstProbeAt     time.Duration // the real time of its first Probe
-	outageAfterProbe time.Duration // the length of an outage that starts when it reads back its first Probe; 0 for none
-	aux              *producer     // writes Snapshots, Probes and Bases
+	firstProbeAt     time.Duration // the real time of its first Probe record, which requests a snapshot
+	outageAfterProbe time.Duration // the length of an outage that starts when it reads back its first request for a snapshot; 0 for none
+	aux              *producer     // a separate producer for Snapshot, Probe and Base records
 	cursor           int64         // next offset to fetch
 	lastRead         *entry
 	chain            uint64          // a hash that identifies the sequence of records that it has applied
@@ -70,14 +70,15 @@ type process struct {
 	rec              lease.Record // the record that is being applied
 }
 
-// appliedRecord says when a process applied a record, and what its chain hash was afterwards.
+// appliedRecord says when a process applied a record, and holds the hash of all records that it had applied by then.
 type appliedRecord struct {
 	offset int64
 	chain  uint64
 	mono   time.Duration // when it was read, by the process's own clock
 }
 
-// noteApplied records that the process has applied one more record. A valid Base resets the chain hash.
+// noteApplied notes that the process has applied one more record, and adds it to the hash of the
+// applied records. A Base record that restarts the group's history resets that hash.
 func (p *process) noteApplied(e *entry, events []lease.Event) {
 	if rebased(events) {
 		p.chain = 0
@@ -86,7 +87,8 @@ func (p *process) noteApplied(e *entry, events []lease.Event) {
 	p.applied = append(p.applied, appliedRecord{e.offset, p.chain, p.nowClocks().Mono})
 }
 
-// chainAt returns the process's chain hash after the record at offset, if it has applied that since it started.
+// chainAt returns the hash of the records that the process had applied up to an offset. It returns
+// false if the process has not applied that record since it started.
 func (p *process) chainAt(offset int64) (uint64, bool) {
 	at := p.appliedAt(offset)
 	return at.chain, at.chain != 0
@@ -106,8 +108,9 @@ func (p *process) appliedAt(offset int64) appliedRecord {
 	return p.applied[i]
 }
 
-// dispatch runs fn in the given run of the process, and then checks ownership. If the process is
-// frozen, fn runs when it wakes up. If that run has ended, fn is dropped.
+// dispatch runs fn in the process, and then checks ownership. If the process is frozen, fn runs when it
+// wakes up. The argument run identifies a start of the process; if the process has since stopped or
+// restarted, fn is dropped.
 func (p *process) dispatch(run int, fn func()) {
 	if p.run != run || p.phase == dead {
 		return
@@ -137,7 +140,7 @@ func (p *process) suspensionUnread() bool {
 	return p.suspended || slices.ContainsFunc(p.agents, func(a *agent) bool { return !a.stopped && a.missedBoot })
 }
 
-// start starts a new run of the process, which begins by searching for a base.
+// start starts or restarts the process, which first searches the coordination topic for a starting point.
 func (p *process) start() {
 	p.run++
 	p.phase, p.frozen, p.suspended, p.pending = scanning, false, false, nil
@@ -232,7 +235,8 @@ func (p *process) takeSnapshots() {
 	}
 }
 
-// recheck rereads the group's records from a base after a hash mismatch, and discards the world state if they differ.
+// recheck rereads the group's history after another member has reported a different hash of it. It
+// discards the world state if the records differ from those that the process has applied.
 func (p *process) recheck() {
 	s, run := p.sim, p.run
 	s.table.branch(hashDiffersBranch)
@@ -329,7 +333,7 @@ func (p *process) crash() {
 	p.sim.tracef("%s is dead", p.name)
 }
 
-// freeze stops the process for d. Its clocks keep running, except that suspend also stops the monotonic clock.
+// freeze stops the process for d. Its clocks keep running, but if suspend is true, the monotonic clock stops.
 func (p *process) freeze(d time.Duration, suspend bool) {
 	s, run := p.sim, p.run
 	p.frozen, p.suspended, p.frozeAt = true, suspend, s.now

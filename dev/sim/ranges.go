@@ -27,8 +27,8 @@ func (s *simulation) position(c *claim, r *partitionReader) member.Position {
 }
 
 // inherit gives a new owner the recorded finished ranges, and checks that each of their offsets was
-// finished after the latest Seek (S4). checkOffsetChange checks them again when the committed offset
-// passes them.
+// finished after the latest Seek (invariant S4). checkOffsetChange checks them again when the committed
+// offset passes them.
 func (a *agent) inherit(c *claim, r *partitionReader) {
 	s := a.sim
 	_, ranges := extension.DecodeRanges(a.p.log.Extension().Finished(r.part.key, r.topicID))

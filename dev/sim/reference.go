@@ -12,8 +12,8 @@ import (
 )
 
 // reference is the world state that a perfect reader would have. It applies every record from the first
-// one on, as soon as the record is appended. The checks of S2 and S4 to S7 examine what each record
-// changes in it.
+// one on, as soon as the record is appended. The checks of ownership, offsets and tokens (invariants S2
+// and S4 to S7) examine what each record changes in it.
 type reference struct {
 	world     *lease.World
 	extension extension.State
@@ -24,18 +24,18 @@ type reference struct {
 	rec       lease.Record // the record that is being applied
 
 	before, after state
-	unchecked     bool // the world state was rebuilt, so the copy in after is outdated
+	unchecked     bool // the world state was rebuilt, so the checks' copy of it is outdated
 	lastEpoch     map[lease.Key]int64
 	firstJoin     map[lease.InstanceID]int64
 	endedAt       map[lease.InstanceID]int64
-	resurrected   map[lease.InstanceID]bool // ended instances that were forgotten, and that a late Join then created again
+	resurrected   map[lease.InstanceID]bool // former members that the world state forgot, and that a late duplicate of their Join then re-created
 	announced     []announcement            // the Snapshots that are announced but incomplete
 	written       announcement              // the latest complete Snapshot
 	writtenAt     time.Duration
-	takenOver     map[lease.InstanceID]bool // the instances that lost partitions to fast reclaim (exception 1 of S3)
+	takenOver     map[lease.InstanceID]bool // the members that lost partitions to FastReclaim, which is a known exception to single ownership
 	uids          map[uint64]int64          // the offset of each record's first copy
-	baseAt        int64                     // the offset of the latest valid Base, or -1
-	tokensFell    bool                      // the clock of a Base's author was behind, so tokens may have decreased (S5)
+	baseAt        int64                     // the offset of the latest Base record that restarted the group's history, or -1
+	tokensFell    bool                      // a process whose clock was behind restarted the group's history, so fencing tokens may have decreased
 	moved         moveCount
 	reversals     reversals
 	moves         int64 // Claims and Releases so far
@@ -67,11 +67,10 @@ func (s *simulation) wakeReaders() {
 
 func (s *simulation) brokerMillis() int64 { return s.log.millis + s.now.Milliseconds() }
 
-// extendChain adds a record to a chain hash, which identifies a sequence of records as the protocol's
-// rolling hash does.
+// extendChain adds a record to a running hash, which identifies the sequence of records so far.
 func extendChain(chain uint64, e *entry) uint64 {
 	if e.rec.Kind == lease.KindProbe {
-		return chain // Probes affect neither the world state nor the rolling hash
+		return chain // Probe records affect neither the world state nor the hash of the group's history
 	}
 	x := chain ^ e.uid*0x9e3779b97f4a7c15 ^ uint64(e.offset)*0xbf58476d1ce4e5b9
 	x ^= x >> 31
@@ -79,7 +78,8 @@ func extendChain(chain uint64, e *entry) uint64 {
 	return x ^ x>>29
 }
 
-// rebased reports whether a record's events show that it is a valid Base.
+// rebased reports whether a record's events show that it has restarted the group's history, as a valid
+// Base record does.
 func rebased(events []lease.Event) bool {
 	return slices.ContainsFunc(events, func(ev lease.Event) bool { return ev.Kind == lease.Rebased })
 }
@@ -205,8 +205,8 @@ func (s *simulation) noteClaim(plan *policy.Plan, rec *lease.Record) {
 	}
 }
 
-// noteEvent records what later checks need to know about an event, checks evictions and Bases, and
-// counts protocol branches.
+// noteEvent records what later checks need to know about an event. It also checks evictions and
+// restarts of the group's history, and updates the coverage table.
 func (s *simulation) noteEvent(e *entry, ev *lease.Event) {
 	r, t := &s.ref, &s.table
 	switch ev.Kind {
@@ -287,8 +287,8 @@ func (s *simulation) noteEvent(e *entry, ev *lease.Event) {
 	}
 }
 
-// noteJoined records the offset of an instance's first Join. It reports whether the Join has
-// resurrected an instance that was forgotten.
+// noteJoined records the offset of a member's first Join. It reports whether the Join is a late
+// duplicate that has re-created a former member, which the world state had forgotten.
 func (r *reference) noteJoined(e *entry) bool {
 	id, wasForgotten := e.rec.Instance, r.forgotten(e)
 	if first, ok := r.firstJoin[id]; !ok || first <= r.baseAt || wasForgotten {
@@ -354,7 +354,7 @@ func (s *simulation) noteEnd(e *entry, id lease.InstanceID) {
 	}
 }
 
-// chainBelow returns the chain hash of the records that a base summarizes.
+// chainBelow returns the hash of the records that a starting point, such as a snapshot, summarizes.
 func (s *simulation) chainBelow(base history.Base) uint64 {
 	e := s.log.before(base.From - 1)
 	if e == nil {
@@ -372,7 +372,7 @@ func (s *simulation) chainBelow(base history.Base) uint64 {
 }
 
 // compareBase checks that the world state that a process has loaded from a Snapshot equals the
-// reference's at that offset (S1).
+// reference world state at that offset (invariant S1).
 func (s *simulation) compareBase(p *process, from int64) {
 	e := s.log.before(from - 1)
 	if e == nil || p.chain != e.chain {
@@ -383,10 +383,10 @@ func (s *simulation) compareBase(p *process, from int64) {
 	}
 }
 
-// compareWorlds checks that a process's world state after a record equals the reference's after the
-// same records (S1).
+// compareWorlds checks that a process's world state after a record equals the reference world state
+// after the same records (invariant S1).
 func (s *simulation) compareWorlds(p *process, e *entry) {
-	if e.void && e.rec.Kind == lease.KindProbe { // a gap has removed this Probe: the gap's author applies it to the new history, but other processes to the old one
+	if e.void && e.rec.Kind == lease.KindProbe { // this Probe is among the offsets that a starting process skipped, so that process and the others apply it to different histories
 		return
 	}
 	if p.chain != e.chain {

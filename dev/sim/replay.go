@@ -11,9 +11,9 @@ import (
 
 // In two fifths of the runs, members request dead-letter replays and owners carry them out. Half of
 // those runs also have pauses and skips, and the others have discards. The checks are:
-//   - All readers agree on the requests (S1).
-//   - Only the partition's owner, a skip or a discard marks a dead letter as done (S6).
-//   - Every request finishes (L4).
+//   - All readers agree on the requests (invariant S1).
+//   - Only the partition's owner, a skip or a discard marks a dead letter as done (invariant S6).
+//   - Every request finishes (invariant L4).
 
 // replayModel holds what the checks know about dead-letter replays.
 type replayModel struct {
@@ -21,13 +21,14 @@ type replayModel struct {
 	deadLetters int64          // the number of dead letters so far, which is also the offset of the next one
 	done        map[int64]bool // the dead letters that the reference has marked as done
 
-	overtaken int           // how many reports of outcomes a later record has overtaken since the faults ended
-	retryBy   time.Duration // the time by which the last of those reports must have been written again
+	overtaken int           // how many reports of replay outcomes were overtaken by a later record, since the faults ended
+	retryBy   time.Duration // the time by which the latest overtaken report must have been written again
 }
 
-// maxOvertaken limits how often the check of L4 is postponed because a later record overtook a report
-// of replay outcomes. The network reorders records even without faults. A heartbeat that is written
-// together with a report overtakes it at most half of the time.
+// maxOvertaken limits how often the simulator postpones its check that every dead-letter replay
+// finishes. It postpones the check when a later record overtakes an owner's report of replay outcomes,
+// which must then be written again. The network reorders records even without faults. A heartbeat that
+// is written together with a report overtakes it at most half of the time.
 const maxOvertaken = 64
 
 func (s *simulation) setUpReplays() {
@@ -69,7 +70,8 @@ func (s *simulation) discardDeadLetter() {
 	}
 }
 
-// followReplays reports an outcome for some pending entries of each partition that the agent reads.
+// followReplays reports a random outcome for some of the pending dead-letter replays of each partition
+// that the agent reads.
 func (a *agent) followReplays(now member.Now) {
 	s := a.sim
 	if a.stopped || !s.replays.active {
@@ -114,7 +116,7 @@ func (a *agent) readsPartition(k lease.Key) bool {
 	return false
 }
 
-// trackReplays checks that a record was allowed to mark the dead letters that it has marked as done (S6).
+// trackReplays checks that a record marks dead letters as done only if it is allowed to (invariant S6).
 func (s *simulation) trackReplays(e *entry) {
 	if !s.replays.active || s.historyLost || e.rec.Kind != lease.KindDirective {
 		return
@@ -139,7 +141,8 @@ func (s *simulation) trackReplays(e *entry) {
 	}
 }
 
-// checkReplayed fails if a request is unfinished in a settled group although its partition is read (L4).
+// checkReplayed fails if a dead-letter replay is unfinished although the group has settled and the
+// partition is being read (invariant L4).
 func (s *simulation) checkReplayed() {
 	if s.historyLost || s.upgrade {
 		return

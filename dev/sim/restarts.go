@@ -23,8 +23,9 @@ func (s *simulation) injectRestart(k faultKind) bool {
 	return true
 }
 
-// restartInTurn does a rolling restart of ps. Depending on way, each process leaves (0), parks (1) or
-// crashes (2). The next one restarts once the previous one is ready again.
+// restartInTurn does a rolling restart of the processes. The argument way says how each one stops: it
+// leaves (0), leaves but keeps its partitions reserved (1), or crashes (2). The next one restarts once
+// the previous one is ready again.
 func (s *simulation) restartInTurn(ps []*process, way int) {
 	for len(ps) > 0 && (ps[0].phase != following || ps[0].frozen) {
 		ps = ps[1:]
@@ -49,7 +50,8 @@ func (s *simulation) restartInTurn(ps []*process, way int) {
 	s.whenBack(p, p.run, func() { s.restartInTurn(ps[1:], way) })
 }
 
-// whenBack calls fn soon after the process has restarted from the given run and is ready.
+// whenBack calls fn soon after the process has restarted and is ready. The argument run is the value of
+// p.run before the restart.
 func (s *simulation) whenBack(p *process, run int, fn func()) {
 	s.after(s.ttl/10, func() {
 		switch {
@@ -88,8 +90,8 @@ func (s *simulation) holdSnapshots() bool {
 	return true
 }
 
-// skipOffsets lets other groups write so many records that ended instances are forgotten. Duplicates of
-// the records of one such instance then arrive.
+// skipOffsets lets other groups write so many records that the world state forgets its former members.
+// Duplicates of one former member's records then arrive.
 func (s *simulation) skipOffsets() bool {
 	if s.log.down {
 		return false
@@ -136,10 +138,10 @@ func (s *simulation) skip() {
 	}
 }
 
-// copyCountsAgain reports whether no reader can recognize a record as a duplicate, because its author
-// was forgotten in the meantime. first is the offset of the original. The world state remembers ended
-// instances for a limited number of offsets (docs/contributing/protocol.md §5). A resurrected instance
-// has none of its old leases and no process, and is eventually evicted.
+// copyCountsAgain reports whether a duplicate record looks new to every reader, because the world state
+// has forgotten its author. The argument first is the offset of the original. The world state remembers
+// former members for a limited number of offsets (docs/contributing/protocol.md §5). A member that
+// such a duplicate re-creates has none of its old leases and no process, and is eventually evicted.
 func (s *simulation) copyCountsAgain(e *entry, first int64) bool {
 	id := e.rec.Instance
 	return s.ref.forgotten(e) || s.ref.resurrected[id] && first < s.ref.firstJoin[id]

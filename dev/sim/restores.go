@@ -8,16 +8,15 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
-// restores reports whether the run has Seeks that restore a stored offset (Member.Restore), and
-// interruption marks (Member.SetInterrupted). Half of the runs with operator commands do, and half of
-// those with crash reports.
+// restores reports whether members call Member.Restore and Member.SetInterrupted in this run. They do
+// in half of the runs with operator commands, and in half of those with crash reports.
 func (s *simulation) restores() bool {
 	return (s.cfg.Seed%10 == 1 || s.cfg.Seed%16 == 6) && s.cfg.Level == 0
 }
 
-// followRestores occasionally has an owner restore an offset or toggle an interruption mark. It also
-// checks that the owner's skips, crash history and marks equal the reference's, whichever Snapshot it
-// started from (S1).
+// followRestores occasionally has a partition's owner call Member.Restore or Member.SetInterrupted. It
+// also checks that the owner agrees with the reference world state on skips, crashes and interruptions,
+// whichever Snapshot it started from (invariant S1).
 func (a *agent) followRestores(now member.Now) {
 	s := a.sim
 	if a.stopped || !s.restores() || len(a.claims) == 0 {

@@ -11,9 +11,9 @@ import (
 type reversals map[lease.Key]int
 
 // checkReversals fails if, for the second time in a row, the assignment after a Release moves the
-// partition straight back (L2). before is the assignment before that record. The check looks only at
-// assignments, and applies during faults too. It therefore does not depend on whether the members keep
-// passing the partition.
+// partition straight back (invariant L2). The argument before is the assignment that preceded the
+// Release. The check looks only at assignments, and applies during faults too. It therefore does not
+// depend on whether the members keep passing the partition.
 func (s *simulation) checkReversals(e *entry, before *policy.Plan) {
 	r := &s.ref
 	for i := range r.events {
@@ -35,9 +35,9 @@ func (s *simulation) checkReversals(e *entry, before *policy.Plan) {
 	}
 }
 
-// notePassedBack fails if a partition has returned to a member twice in a row without faults (L2). Such
-// a member slows its handovers, so the bound on moves might never be reached. A single return can be
-// due to concurrent Releases.
+// notePassedBack fails if a partition has returned to the same member twice in a row without faults
+// (invariant L2). The limit on moves might miss this, because such a member slows its handovers. A
+// single return is allowed, because concurrent Releases can cause it.
 func (s *simulation) notePassedBack(a *agent, n member.Notice) {
 	s.live.Delayed++
 	if !s.faultsEnded || s.historyLost || s.upgrade {

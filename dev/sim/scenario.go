@@ -33,10 +33,10 @@ type scenario struct {
 	whole, mixed   bool
 	fastNetwork    bool
 	weights        [faultKinds]float64
-	toolCase       int // the case of useTool to prefer, or -1 for none
+	toolCase       int // which kind of misbehaviour useTool should prefer, as a case of its switch; -1 for none
 
 	heldUntil        time.Duration // Snapshot chunks are delayed until this time
-	forgedHash       bool          // a foreign record carries a wrong hash
+	forgedHash       bool          // an injected record carries a wrong hash of the group's history
 	lastUnsubscribed map[string]time.Duration
 	names            map[lease.InstanceID]string
 	outages          []span
@@ -147,7 +147,8 @@ func (s *simulation) newProcess() *process {
 	p.appEvery = s.pace*s.between(s.ttl/16, s.ttl/4) + 10*time.Millisecond
 	p.batch = 100
 	// After a long silence, processes whose writes were dropped send hundreds of queued records. Small
-	// fetches cannot keep up with those, so runs with a neighbour do not use them.
+	// fetches cannot keep up with those. So they are not used in runs with a second group (see
+	// indexes.go), which have such silences.
 	if s.ttl >= time.Second && s.chance(0.3) && s.neighbour.quality == noIndexes {
 		p.batch = 5
 	}

@@ -98,8 +98,9 @@ func (p Parameter) parse(text string) (int, error) {
 	return v, nil
 }
 
-// Mutate returns a similar schedule. It changes one parameter, makes one fault frequent, switches to
-// another random stream at some fault, or copies the settings of partner and takes a new seed.
+// Mutate returns a variation of the schedule. It changes one parameter, makes one fault frequent,
+// switches to another random stream at some fault, or takes a new seed and copies the other schedule's
+// overrides.
 func (sc Schedule) Mutate(rng *rand.Rand, partner Schedule) Schedule {
 	switch rng.IntN(8) {
 	case 0, 1, 2:
@@ -110,7 +111,7 @@ func (sc Schedule) Mutate(rng *rand.Rand, partner Schedule) Schedule {
 		for _, s := range partner.Set {
 			sc = sc.with(s.Parameter, s.Value)
 		}
-		if len(sc.Set) > 0 { // without settings, a new seed would have nothing in common with this schedule
+		if len(sc.Set) > 0 { // without overrides, a run with a new seed would have nothing in common with this one
 			sc.Seed = rng.Uint64() >> 24
 			return sc
 		}

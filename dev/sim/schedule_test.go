@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestSimulatorScheduleRoundTripsThroughText(t *testing.T) {
+func TestSimulatorSeedAndOverridesRoundTripThroughText(t *testing.T) {
 	for _, text := range []string{"0", "7331", "7331,members=30", "1,keys=400,often=freeze,often2=terminate-true,fork=3,forkto=9"} {
 		sc, err := ParseSchedule(text)
 		require.NoError(t, err)
@@ -40,7 +40,7 @@ func TestSimulatedFaultsHaveUniqueLabels(t *testing.T) {
 	}
 }
 
-// With one parameter overridden, the same seed must draw the same values for all the others.
+// With one parameter overridden, the same seed must produce the same random values for all the other parameters.
 func TestOverridingOneSimulatorParameterLeavesTheOthersUnchanged(t *testing.T) {
 	for seed := range uint64(50) {
 		plain := newSimulation(Config{Schedule: Schedule{Seed: seed}})
@@ -70,7 +70,7 @@ func TestSwitchingTheRandomStreamMidRunChangesOnlyLaterEvents(t *testing.T) {
 	assert.NotEqual(t, plain, forked)
 }
 
-func TestMutatingASimulatorScheduleAlwaysOverridesAParameter(t *testing.T) {
+func TestRandomVariationOfASimulatorRunAlwaysOverridesAParameter(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for seed := range uint64(200) {
 		assert.NotEmpty(t, Schedule{Seed: seed}.Mutate(rng, Schedule{Seed: seed + 1}).Set, "seed %d", seed)

@@ -7,11 +7,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Each seed must pass at the current feature level. With the assignment rules of feature level 5, which
-// groups with older members still use, it must violate L2 (the assignment converges). That failure
-// shows that the seed still produces its scenario. If it stops doing so after a change to the
+// Each seed must pass with the current assignment rules. With the older rules of feature level 5, which
+// groups with older members still use, the assignment must fail to converge (invariant L2). That
+// failure shows that the seed still produces its scenario. If it stops doing so after a change to the
 // simulator, find another seed that fails in the same way with "go -C dev run ./sim/run -level 5 -all".
-func TestCoPartitionAssignmentConvergesForSeedsThatFailAtFeatureLevel5(t *testing.T) {
+func TestCoPartitionAssignmentConvergesWhereTheOlderRulesDidNot(t *testing.T) {
 	for _, c := range []struct {
 		seed              uint64
 		scenario, symptom string

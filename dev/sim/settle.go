@@ -45,8 +45,8 @@ func (s *simulation) endFaults() {
 	s.awaitSettled(s.now, s.ref.moves)
 }
 
-// unsettledReason returns why the group has not settled, or "" if it has. With moving, handovers in
-// progress are tolerated.
+// unsettledReason returns why the group has not settled, or "" if it has. If moving is true, handovers
+// in progress are tolerated.
 func (s *simulation) unsettledReason(moving bool) string {
 	if s.upgrade {
 		return ""
@@ -134,8 +134,8 @@ func (s *simulation) diverged(p *process) bool {
 	return false
 }
 
-// agreedWorld returns the world state on which the group should settle. That is the reference's, unless
-// records were lost. It is then that of a running process.
+// agreedWorld returns the world state on which the group should settle. Normally that is the
+// simulator's reference copy. If records were lost, it is a running process's copy.
 func (s *simulation) agreedWorld() *lease.World {
 	if s.historyLost {
 		for _, p := range s.procs {
@@ -220,8 +220,9 @@ func (a *agent) hasRoomFor(w *lease.World, k lease.Key) bool {
 	return false
 }
 
-// checkBalance checks that the members' partition counts differ by at most one (L2). It applies only if
-// all members have the same subscription, and no option or unfit mark affects the balance.
+// checkBalance checks that the members' partition counts differ by at most one (invariant L2). It
+// applies only if all members have the same subscription, and neither an option nor a stalled handler
+// affects the balance.
 func (s *simulation) checkBalance() {
 	if s.upgrade || len(s.agents) == 0 || s.options&lease.BalanceByLoad != 0 {
 		return

@@ -21,7 +21,7 @@ type Config struct {
 
 // Violation is an invariant of docs/contributing/protocol.md §9 that did not hold.
 type Violation struct {
-	Invariant string // S1 … S10, L1 … L4, or "panic"
+	Invariant string // the invariant's label in docs/contributing/protocol.md §9, such as "S3", or "panic"
 	Text      string
 	At        time.Duration
 }
@@ -72,9 +72,9 @@ type simulation struct {
 	live          Liveness
 	downtimes     downtimeTracker
 	uid           uint64
-	lossUntil     time.Duration // exception 2 of S3 (lost records) applies until this time
+	lossUntil     time.Duration // until this time, lost records excuse two owners of one partition
 	truncated     bool          // the coordination topic was truncated in this run
-	historyLost   bool          // the group's history lost records, by truncation or by a gap
+	historyLost   bool          // the group's history lost records, by truncation or because a starting process skipped them
 	upgrade       bool          // a member's record had a newer wire version, so members leave and liveness is not checked
 	violation     *Violation
 	steps         int64

@@ -125,7 +125,7 @@ func TestSeedsThatOnceFoundBugsBreakNoInvariant(t *testing.T) {
 	}
 }
 
-// regressionSchedules are mutated schedules that have found a bug, each with its cause.
+// regressionSchedules are seeds with parameter overrides that have found a bug, each with its cause.
 var regressionSchedules = map[string]string{
 	"100073225,often2=crash-restart-with-the-same-client-id": "a late Release put a member above its maximum, and balancing by load " +
 		"sent that set back by way of a third member",
@@ -142,7 +142,7 @@ var regressionSchedules = map[string]string{
 	"5292808,pace=2,often=log-loses-its-tail,fork=5,forkto=73863": "the only member waited forever for a heartbeat that the brokers had acknowledged and then lost",
 }
 
-func TestSimulatorSchedulesThatOnceFoundBugsBreakNoInvariant(t *testing.T) {
+func TestSeedsWithOverridesThatOnceFoundBugsBreakNoInvariant(t *testing.T) {
 	for text, cause := range regressionSchedules {
 		schedule, err := ParseSchedule(text)
 		require.NoError(t, err)

@@ -14,7 +14,8 @@ import (
 // findBase searches the coordination topic for a base, which is a point from which the world state can be rebuilt.
 func (p *process) findBase() { p.findBaseInTrips(3) }
 
-// findBaseInTrips searches for a base. If there is none, the search takes the given number of round trips.
+// findBaseInTrips searches the coordination topic for a starting point for the world state. If there is
+// none, the search takes the given number of round trips.
 func (p *process) findBaseInTrips(trips int) {
 	s, run := p.sim, p.run
 	p.phase, p.gap = scanning, nil
@@ -35,7 +36,8 @@ func (p *process) findBaseInTrips(trips int) {
 	})
 }
 
-// search searches for a base below offset end. It also returns the group's records that the search has kept.
+// search searches below the given offset for a starting point for the world state. It also returns the
+// group's records that it has kept along the way.
 func (s *simulation) search(end int64, purpose search.Purpose) (found *search.Search, kept []*entry) {
 	found = search.New(search.Options{
 		TopicID: topicID, Decoder: &s.log, Start: s.log.start, End: end, Purpose: purpose, Group: group,
@@ -53,8 +55,9 @@ func (s *simulation) search(end int64, purpose search.Purpose) (found *search.Se
 	return found, kept
 }
 
-// afterSearch continues the startup. The process declares a gap if the search has skipped offsets, or
-// else starts from the base that it found. Without a base, it writes Probes until there is one.
+// afterSearch continues the startup after the search for a starting point. If the search skipped
+// offsets, the process announces that in a gap record. Otherwise it starts from the point that it
+// found. If it found none, it requests a snapshot until it has one.
 func (p *process) afterSearch(found *search.Search, kept []*entry) {
 	s, run := p.sim, p.run
 	p.phase, p.found, p.kept, p.firstProbeAt = awaitingBase, found, kept, s.now
@@ -76,7 +79,8 @@ func (p *process) afterSearch(found *search.Search, kept []*entry) {
 	p.dispatch(run, p.tickBaseWaiter)
 }
 
-// takeUntilGap processes fetched records while the process waits to read back its gap record.
+// takeUntilGap processes fetched records while the process waits to read back its gap record, which
+// announces the offsets that its search skipped.
 func (p *process) takeUntilGap(batch []*entry) {
 	for _, e := range batch {
 		p.cursor, p.lastRead = e.offset+1, e
@@ -103,9 +107,9 @@ func (p *process) tickBaseWaiter() {
 	records, wake := p.baseWaiter.Tick(p.nowClocks().Mono, p.tokenBase())
 	for _, rec := range records {
 		if rec.Kind == lease.KindBase {
-			// Tell apart the two rules that allow a Base (docs/contributing/protocol.md §7). Rule a
-			// (the last record is an hour old) applies immediately. Rule b (the group is silent) takes
-			// the maximum TTL.
+			// Count which of two rules let the process restart the group's history
+			// (docs/contributing/protocol.md §7). Rule a (the last record is an hour old) applies
+			// immediately. Rule b (the group is silent) takes the maximum TTL.
 			if s.now-p.firstProbeAt > lease.MaxTTL*9/10 {
 				s.table.branch(baseAfterSilenceBranch)
 			} else {
@@ -131,7 +135,7 @@ func (p *process) largestSeen() int64 {
 	return 0
 }
 
-// takeWithoutBase processes fetched records while the process waits for a base.
+// takeWithoutBase processes fetched records while the process waits for a starting point for its world state.
 func (p *process) takeWithoutBase(batch []*entry) {
 	s := p.sim
 	now := p.nowClocks().Mono
@@ -146,7 +150,7 @@ func (p *process) takeWithoutBase(batch []*entry) {
 		if !ok {
 			continue
 		}
-		if base.From < s.log.start { // retention has removed records after the base, so the search starts again
+		if base.From < s.log.start { // retention has removed records after the starting point, so the search starts again
 			p.dropWorld(belowLogStartBranch)
 			return
 		}
@@ -164,7 +168,8 @@ func (p *process) takeWithoutBase(batch []*entry) {
 	p.dispatch(run, p.tickBaseWaiter)
 }
 
-// follow builds the world state from a base, and applies the records that the process has read since that base.
+// follow builds the world state from a starting point, such as a snapshot, and applies the later
+// records that the process has read.
 func (p *process) follow(base history.Base) {
 	s := p.sim
 	end, last := p.cursor, p.lastRead
@@ -203,7 +208,8 @@ func (p *process) startAgents() {
 	p.ready = true
 	if s := p.sim; s.truncated && s.diverged(p) {
 		// The running processes have all read the lost records, so none of them could detect the loss.
-		// p's hashes will reveal it. Exception 2 of S3 therefore starts here.
+		// The hashes in this process's heartbeats will reveal it. So the time in which a partition may
+		// have two owners starts here.
 		s.lossUntil = max(s.lossUntil, s.now+s.maxTTL)
 	}
 	for i := range p.configs {

@@ -178,9 +178,10 @@ const (
 	rows       = reasonRows + len(reasonNames)
 )
 
-// reasonNames names the reasons for which a record can be rejected or ignored. "echo" is a duplicate or
-// overtaken record. Two reasons are left out. AuthorForgotten is reserved and never occurs. TooMany
-// needs thousands of instances, so only the tests of package lease reach it.
+// reasonNames names the reasons for which a record can be rejected or ignored. The name "echo" means a
+// duplicate record, or one that a later record overtook. Two reasons are left out. AuthorForgotten is
+// reserved and never occurs. TooMany needs thousands of members, so only the tests of package lease
+// reach it.
 var reasonNames = [...]string{
 	"author unknown", "author ended", "author parked", "other topic", "echo", "malformed", "not held", "old epoch", "behind",
 	"old topic", "held by other", "atomic partner", "not successor", "target unknown", "target ended", "target self",

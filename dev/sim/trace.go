@@ -90,7 +90,8 @@ func recordDetail(rec *lease.Record) string {
 	return b.String()
 }
 
-// tracePlan traces the moves that an assignment requires, with the counts that L2 compares.
+// tracePlan writes to the trace the partition moves that an assignment requires, and the counts of
+// moves made and allowed so far.
 func (s *simulation) tracePlan(plan *policy.Plan) {
 	if !s.tracing() {
 		return

@@ -19,7 +19,7 @@ type origin struct {
 	by             *agent // the author, or nil if no member wrote the record
 	readTo         int64  // the latest offset that the author had applied when it decided to write
 	historyDiffers bool   // the author had applied records that the coordination topic has lost
-	chain          uint64 // for a Snapshot, its author's chain hash at offset Upto
+	chain          uint64 // for a Snapshot, the hash of the records that its author had applied up to Snapshot.Upto
 	injected       string // the kind of injected record, or "" if the record was not injected
 }
 
@@ -33,9 +33,9 @@ type entry struct {
 	uid           uint64 // the same for every copy of a record
 	origin        origin
 	duplicate     bool   // an earlier copy of it was already appended
-	countsAgain   bool   // its author was forgotten, so no reader can tell if it is a duplicate (see copyCountsAgain)
-	void          bool   // a gap has removed it from the group's history
-	renewedAuthor bool   // it was accepted, and so renewed its author
+	countsAgain   bool   // the world state has forgotten its author, so no reader can tell if it is a duplicate (see copyCountsAgain)
+	void          bool   // it is no longer in the group's history, because a starting process skipped it and wrote a gap record
+	renewedAuthor bool   // it was accepted, and so renewed its author's lease
 	chain         uint64 // a hash that identifies the sequence of the group's records up to this one
 	digest        uint64 // the digest of the reference world state after it
 	bytes         []byte // the encoding of that world state, kept for one record in 32
@@ -51,7 +51,7 @@ type virtualLog struct {
 	holes   bool  // some offsets have no entry, and stand for other groups' records
 	millis  int64 // broker's clock at real time 0, Unix ms
 	down    bool  // an outage makes it unreachable for all processes
-	blind   bool  // fetches do not report a diverging leader epoch, so only the rolling hash reveals a truncation
+	blind   bool  // fetches do not report a diverging leader epoch, so only the hashes in heartbeats reveal a truncation
 
 	jumpedAt time.Duration // when the broker's clock last jumped while a lease may have been valid
 }

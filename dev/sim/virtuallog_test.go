@@ -47,9 +47,9 @@ func TestSimulatedTopicReadsAndTruncatesAcrossMissingOffsets(t *testing.T) {
 	assert.Empty(t, l.entries)
 }
 
-// Once an ended instance is forgotten, a duplicate of its Join creates it again. That instance must be
-// evicted, and no agent may deliver under its leases.
-func TestEndedInstanceRecreatedByALateDuplicateJoinIsEvicted(t *testing.T) {
+// Once the world state has forgotten a former member, a duplicate of that member's Join re-creates it.
+// The re-created member must be evicted, and no worker may deliver under its leases.
+func TestFormerMemberRecreatedByALateDuplicateJoinIsEvicted(t *testing.T) {
 	var table Table
 	for seed := uint64(1); seed <= 400 && table.Count[branchRows+int(resurrectedEvictedBranch)] == 0; seed++ {
 		res := Run(Config{Schedule: Schedule{Seed: seed}.with(often1, int(skipFault)+1).with(often2, int(crashFault)+1).with(numFaults, 8)})

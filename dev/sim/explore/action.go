@@ -13,10 +13,10 @@ import (
 // actionKind is the kind of an action.
 type actionKind uint8
 
-// These are the adversary's choices. Nothing happens unless it chooses so: a record that it never
-// appends is lost, and a process that it never runs is paused.
+// These are the actions that the explorer can choose at each step. Nothing happens unless it is chosen:
+// a record that is never appended is lost, and a process that is never run is paused.
 const (
-	advance      actionKind = iota + 1 // time advances by one quantum
+	advance      actionKind = iota + 1 // time advances by Config.Quantum
 	tick                               // a process's timer fires
 	read                               // a process reads the next record
 	readAll                            // a process reads all remaining records as one batch
@@ -35,7 +35,7 @@ const (
 var actionNames = [...]string{advance: "advance", tick: "tick", read: "read", readAll: "readall", appendOne: "append",
 	appendCopy: "copy", trigger: "wish", take: "take", finish: "finish", finishLate: "late", drained: "drained", drainTimeout: "cut", overtake: "overtake"}
 
-// action is one choice of the adversary.
+// action is one step that the explorer can choose, such as appending a record or advancing time.
 type action struct {
 	kind actionKind
 	proc uint8
@@ -53,7 +53,7 @@ type outcome struct {
 // serves as a cache key.
 type call struct {
 	procState int32
-	target    int32 // the node up to which the process reads
+	target    int32 // how far the process reads, as a node in the tree of the coordination topic's possible contents
 	arg       int32
 	age       uint8
 	kind      actionKind
@@ -136,8 +136,8 @@ func (sp *space) runProcess(proc int, c call) outcome {
 	return sp.handleOutput(proc, l, out)
 }
 
-// runWithoutBase runs a process that is waiting for a base. Once it has one, it applies the records
-// that it has read since, and joins.
+// runWithoutBase runs a process that is waiting for a base, a record from which it can build the world
+// state. Once the process has one, it applies the later records that it has read, and joins.
 func (sp *space) runWithoutBase(proc int, l *procState, c call) outcome {
 	b := l.baseWaiter.Clone()
 	l.baseWaiter = b
@@ -164,7 +164,8 @@ func (sp *space) runWithoutBase(proc int, l *procState, c call) outcome {
 	return sp.internOutcome(proc, l, o)
 }
 
-// follow replays the records from a base up to a node, and checks that the world state equals the node's (S1).
+// follow rebuilds the world state from a base (a starting point, such as a snapshot) up to the given
+// node's last record. It checks that the result equals the node's own world state (invariant S1).
 func (sp *space) follow(base history.Base, to int32) *history.Log {
 	var path []int32
 	for at := to; int64(sp.nodes[at].depth) > base.From; at = sp.nodes[at].parent {
@@ -181,7 +182,7 @@ func (sp *space) follow(base history.Base, to int32) *history.Log {
 	return log
 }
 
-// fire makes the call on a member that a trigger stands for.
+// fire calls the member's method for an external event, such as Member.Leave for a shutdown.
 func (sp *space) fire(l *procState, w *Trigger) member.Output {
 	now := l.clock(false)
 	switch w.Kind {

@@ -7,10 +7,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// searchAuthors explores a Config that has Authors instead of processes, such as "pens". The authors
-// write arbitrary records, valid or not, and the search applies every sequence of up to Config.Records
-// of them. Correct members would never write most of those, but a bug, a late duplicate or another
-// producer might.
+// searchAuthors explores a Config that has Authors instead of processes. The authors write arbitrary
+// records, valid or not, and the search applies every sequence of up to Config.Records of them. Correct
+// members would never write most of those, but a bug, a late duplicate or another producer might.
 func searchAuthors(cfg *Config, o Options, r *Result) {
 	sp := newSpace(cfg)
 	seen := map[[16]byte]bool{}
@@ -106,14 +105,14 @@ type Author struct {
 	TTL    time.Duration
 }
 
-// put adds a record with the author's next seq.
+// put adds a record with the author's next sequence number.
 func (m *recordGenerator) put(rec lease.Record) {
 	rec.Instance, rec.Version = m.id, lease.WireVersion
 	rec.Seq = m.seq
 	m.out = append(m.out, rec)
 }
 
-// stale adds a record with the author's previous seq, which readers must treat as a duplicate.
+// stale adds a record with the author's previous sequence number, which readers must treat as a duplicate.
 func (m *recordGenerator) stale(rec lease.Record) {
 	rec.Instance, rec.Version = m.id, lease.WireVersion
 	if rec.Seq = m.seq - 1; rec.Seq > 0 {
@@ -125,7 +124,7 @@ func (m *recordGenerator) joins() {
 	first := lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: m.author.Client, TTL: m.author.TTL, TokenBase: 1 << 20}}
 	m.put(first)
 	first.Seq = 1
-	if m.seq > 1 { // add a duplicate of the first Join, and a Join with another TTL and token base
+	if m.seq > 1 { // add a duplicate of the first Join, and a Join that tries to change the TTL and the starting value of fencing tokens
 		first.Instance, first.Version = m.id, lease.WireVersion
 		m.out = append(m.out, first)
 		m.put(lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: m.author.Client, TTL: 2 * m.author.TTL, TokenBase: 2 << 20}})

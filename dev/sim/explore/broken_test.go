@@ -11,8 +11,9 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
 )
 
-// Replaying a counterexample's script without the search's interned states must cause the same
-// violation. With the rule intact, it must cause none.
+// The test switches off a protocol rule, and lets the explorer find a script of actions that violates
+// an invariant. Replaying that script without the search's caches must cause the same violation. With
+// the rule intact, it must cause none.
 func TestCounterexampleForABrokenRuleReproducesTheViolation(t *testing.T) {
 	t.Cleanup(func() { rule.Break(rule.None) })
 	for r, config := range map[rule.Rule]string{rule.EvictEarly: "three", rule.BaseWait: "base", rule.ReleaseGate: "leave", rule.Started: "unread"} {

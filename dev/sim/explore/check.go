@@ -38,7 +38,8 @@ func (sp *space) checkSingleOwner(s *state) string {
 	return ""
 }
 
-// checkHoldsLease checks that a process may deliver only partitions that it holds in its own world state (S3, S9).
+// checkHoldsLease checks that a process may deliver only partitions that it owns according to its own
+// world state (invariants S3 and S9).
 func (sp *space) checkHoldsLease(p int, id int32, deliverable mask) string {
 	l := sp.procStates[id]
 	for i, k := range sp.cfg.Keys {
@@ -179,9 +180,9 @@ func (c *check) fail(format string, args ...any) {
 	}
 }
 
-// mayHaveEffect reports whether the record may change the world state. Its author must be alive and
-// must not have used this seq or a later one, unless the record is a first Join. The author of a Base
-// must have read all earlier records.
+// mayHaveEffect reports whether the record may change the world state. Unless it is a member's first
+// Join, its author must be alive and must not have used this sequence number or a later one. The author
+// of a Base record, which restarts the group's history, must have read all earlier records.
 func (c *check) mayHaveEffect() bool {
 	switch c.rec.Kind {
 	case lease.KindSnapshot, lease.KindProbe:
@@ -195,7 +196,7 @@ func (c *check) mayHaveEffect() bool {
 	return c.author.Status == lease.Alive && c.rec.Seq > c.author.Seq
 }
 
-// checkNoEffect checks that duplicates, and records whose author is not alive, change nothing (S6, S7).
+// checkNoEffect checks that duplicates, and records whose author is not alive, change nothing (invariants S6 and S7).
 func (c *check) checkNoEffect() {
 	if c.mayHaveEffect() {
 		return
@@ -213,8 +214,8 @@ func (c *check) checkNoEffect() {
 	}
 }
 
-// checkOwners checks that a whole topic is never held together with one of its partitions, and that
-// every holder is in the group (S2).
+// checkOwners checks that a whole topic is never owned together with one of its partitions, and that
+// every owner is in the group (invariant S2).
 func (c *check) checkOwners() {
 	for i, h := range c.after.leases {
 		if c.after.instance(h.lease.Instance) == nil {
@@ -228,9 +229,9 @@ func (c *check) checkOwners() {
 	}
 }
 
-// checkLeases checks the leases that the record has changed (S2, S5, S6). A lease ends only by its
-// holder's own record, by the holder's end, or when an instance with the parked holder's client ID
-// claims it. A new lease must have the record's offset as its epoch.
+// checkLeases checks the leases that the record has changed (invariants S2, S5 and S6). A lease ends
+// only if its owner wrote the record, if the owner's membership has ended, or if a restarted worker
+// claims what was reserved for its client ID. A new lease must have the record's offset as its epoch.
 func (c *check) checkLeases() {
 	for _, h := range c.before.leases {
 		is, ok := c.after.lease(h.key)
@@ -298,8 +299,8 @@ func (c *check) mayEnd(h heldKey, is lease.Lease, held bool) bool {
 	return false
 }
 
-// checkProgress checks that only a Seek lowers a committed offset, and that otherwise only the holder
-// changes it, under its current epoch (S4, S6).
+// checkProgress checks that only a Seek lowers a committed offset. Any other change must come from the
+// partition's owner, under its current lease (invariants S4 and S6).
 func (c *check) checkProgress() {
 	if c.rec.Kind == lease.KindBase || c.rec.Kind == lease.KindDirective {
 		return
@@ -343,11 +344,11 @@ func (c *check) namesCurrentEpoch(k lease.Key) bool {
 	return false
 }
 
-// checkInstances checks the record's effects on instances (S5, S6, S7):
-//   - Only the author ends, or the target of an Evict that names its latest renewal.
-//   - Only a first Join adds an instance, namely its author.
-//   - No instance other than the author is renewed.
-//   - TTLs and the token base do not change.
+// checkInstances checks the record's effects on the group's members (invariants S5, S6 and S7):
+//   - The record removes only its author, or the target of an Evict that names the target's latest renewal.
+//   - Only a first Join adds a member, namely its author.
+//   - No other member's lease is renewed.
+//   - TTLs and the starting value of fencing tokens do not change.
 func (c *check) checkInstances() {
 	base := c.rec.Kind == lease.KindBase
 	for _, in := range c.before.instances {
@@ -390,7 +391,7 @@ func (c *check) mayTakeOver(t lease.Instance) bool {
 }
 
 // checkEncoding checks that the record has the same effect on a world state that was encoded and
-// decoded, as in a Snapshot (S1).
+// decoded, as in a Snapshot (invariant S1).
 func (c *check) checkEncoding(before, after *lease.World) {
 	read, err := lease.ParseWorld(before.AppendBinary(nil))
 	if err != nil {
@@ -398,7 +399,7 @@ func (c *check) checkEncoding(before, after *lease.World) {
 		return
 	}
 	read.Apply(c.rec, nil)
-	if c.rec.Kind == lease.KindBase && c.mayHaveEffect() { // a valid Base must have the same result on an empty world state
+	if c.rec.Kind == lease.KindBase && c.mayHaveEffect() { // a valid Base record restarts the history, so it must have the same result on an empty world state
 		read = lease.NewWorld(before.TopicID())
 		read.Apply(c.rec, nil)
 	}

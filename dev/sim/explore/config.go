@@ -7,7 +7,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
 )
 
-// These limits on a Config give a state a fixed size.
+// These limits on a Config let the explorer store each state in fixed-size arrays.
 const (
 	maxProcs    = 4
 	maxKeys     = 4
@@ -32,7 +32,7 @@ type Config struct {
 	Batches      bool          // a process may also read all remaining records as one batch
 	Acks         bool          // authors receive acknowledgements, and so can notice that they do not read their records back
 	Authors      []Author      // replaces Procs with authors that write arbitrary records; see authors.go
-	SeparateLogs bool          // each process has its own history.Log, because requests for Snapshots depend on its clock
+	SeparateLogs bool          // processes do not share a history.Log, because its handling of requests for Snapshots depends on each one's clock
 }
 
 // Proc is one process, which runs one member at a time.
@@ -42,7 +42,7 @@ type Proc struct {
 	Rate         int           // the rate of its clocks, in thousandths of real time; defaults to 1000
 	Wanted       member.Wanted
 	Written      int  // overrides Config.Written unless it is 0; negative for no records
-	Newcomer     bool // it cannot read the records from before its start, so it has to wait for a base or write one
+	Newcomer     bool // it cannot read the records from before its start, so it must wait for a snapshot or restart the group's history
 }
 
 // TriggerKind is the kind of a Trigger.
@@ -116,5 +116,6 @@ func (c *Config) horizon() time.Duration {
 	return ttl + ttl/2
 }
 
-// maxAge returns the horizon in quanta. The search does not distinguish larger ages.
+// maxAge returns Config.horizon as a number of time steps. The search treats all longer times since a
+// process ran as equal.
 func (c *Config) maxAge() uint8 { return uint8(min(c.horizon()/c.Quantum, 250)) }

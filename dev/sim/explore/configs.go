@@ -35,7 +35,8 @@ const (
 	quantum = 250 * ms // a quarter of the TTL, so that a heartbeat is due at every step
 )
 
-// Configs lists the explorations. The TTL is one second, except where a process looks for a base.
+// Configs lists the explorations. The TTL is one second, except where a process has to find a starting
+// point in the group's history.
 //
 // Commands and package mutants select them by name. "pens" has no members, only authors that write
 // arbitrary records. In "namesake", two instances share a client ID. In "deaf", a member may fail to

@@ -30,9 +30,9 @@ func TestExplorerFindsNoViolationInTheFirstFewThousandStates(t *testing.T) {
 	}
 }
 
-// TestExplorerBehavesTheSameWithAndWithoutStateInterning takes the same random walk twice: with interned process states, as the
-// search does, and without. Both walks must offer the same actions, and allow the same deliveries.
-func TestExplorerBehavesTheSameWithAndWithoutStateInterning(t *testing.T) {
+// The test takes the same random walk twice: once with process states interned and cached, as in a
+// search, and once without. Both walks must offer the same actions, and allow the same deliveries.
+func TestCachingOfProcessStatesDoesNotChangeWhatTheExplorerDoes(t *testing.T) {
 	for i := range Configs {
 		c := &Configs[i]
 		if len(c.Authors) > 0 {

@@ -65,7 +65,8 @@ func (sp *space) recordAt(rec int32, offset int64) lease.Record {
 	return r
 }
 
-// next returns the child of from on the path to its descendant to. It returns false if the two are the same node.
+// next returns the node that is one step down the tree from the first node towards the second, which
+// must be its descendant. It returns false if the two are the same node.
 func (sp *space) next(from, to int32) (int32, bool) {
 	if from == to {
 		return 0, false

@@ -13,9 +13,9 @@ import (
 
 // procState is the state of a process between two steps. It is immutable: each step creates a new one.
 type procState struct {
-	node        int32               // the node up to which it has read
-	m           *member.Member      // nil until it has a base
-	baseWaiter  *history.BaseWaiter // set while it waits for a base
+	node        int32               // how far it has read, as a node in the tree of the coordination topic's possible contents
+	m           *member.Member      // nil until the process has built a world state
+	baseWaiter  *history.BaseWaiter // set while it waits for a record from which it can build the world state
 	shared      *member.Shared
 	now         time.Duration // when it last ran, by its own clock
 	wake        time.Duration
@@ -101,8 +101,9 @@ func (sp *space) intern(proc int, l *procState) int32 {
 	return id
 }
 
-// monoStart is the reading of a process's monotonic clock at its start. wall and boot are the constant
-// offsets of the other two clocks, because the explorer neither suspends machines nor steps clocks.
+// monoStart is the reading of a process's monotonic clock at its start. The wall clock and the boot
+// clock differ from it by the constants wall and boot, because the explorer neither suspends machines
+// nor adjusts clocks.
 const (
 	monoStart = time.Hour
 	wall      = 1_000_000 * time.Hour
@@ -118,8 +119,8 @@ func (l *procState) clock(tick bool) member.Now {
 	return n
 }
 
-// deliverableKeys returns the partitions and whole topics that a process may deliver, age quanta after
-// it last ran. It asks Member.MayDeliver and caches the result.
+// deliverableKeys returns the partitions and whole topics that a process may deliver once the given
+// number of time steps has passed since it last ran. It asks Member.MayDeliver and caches the result.
 func (sp *space) deliverableKeys(proc int, id int32, age uint8) mask {
 	l := sp.procStates[id]
 	if l.deliverable == nil {
@@ -146,7 +147,8 @@ func (sp *space) deliverableKeys(proc int, id int32, age uint8) mask {
 	return h
 }
 
-// newInstance creates the process's next instance, which starts from the records that the process has read.
+// newInstance creates a new member for the process, with a new instance ID. It starts from the records
+// that the process has read.
 func (sp *space) newInstance(proc int, l *procState, instances uint8) (*procState, member.Output) {
 	p := &sp.cfg.Procs[proc]
 	l = &procState{node: l.node, shared: l.shared, now: l.now, lateMessage: l.lateMessage, written: l.written, instances: instances}

@@ -44,7 +44,8 @@ func (sp *space) recorded(log *history.Log, k lease.Key) (offsets uint8) {
 	return offsets
 }
 
-// checkRanges checks that ranges hold only messages finished since the latest Seek (S4).
+// checkRanges checks that the recorded finished ranges hold only messages that were finished since the
+// latest Seek (invariant S4).
 func (sp *space) checkRanges(s *state) string {
 	for i, k := range sp.cfg.Keys {
 		if sp.recorded(sp.nodes[s.tip].log(), k)&^s.finished[i] != 0 {

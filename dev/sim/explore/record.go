@@ -11,7 +11,7 @@ import (
 type record struct {
 	rec   lease.Record
 	value []byte // stands in for the record's encoding in the coordination topic
-	label string // its author and seq, as scripts name it
+	label string // its name in scripts, made of its author and sequence number
 	proc  int8
 }
 

@@ -194,8 +194,8 @@ func (r *replay) parse(words []string) (action, error) {
 	return a, nil
 }
 
-// fair runs a "fair" or "until" line. Time advances while every process acts without delay, either for
-// a duration or until a record of some kind is written.
+// fair runs a script line that starts with "fair" or "until". Time advances while every process acts
+// without delay, either for a duration or until a record of a given kind is written.
 func (r *replay) fair(words []string) error {
 	if len(words) < 2 {
 		return errors.New("expected a duration or a record kind")

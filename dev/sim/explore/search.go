@@ -11,7 +11,7 @@ import (
 // space holds the interned nodes, records and process states of one Config's search.
 type space struct {
 	cfg            *Config
-	step           [maxProcs]time.Duration // how far each process's clock advances per quantum
+	step           [maxProcs]time.Duration // how far each process's clock advances in one time step
 	maxAge         uint8
 	horizon        time.Duration
 	grain          time.Duration // the precision to which round trips are rounded
@@ -55,7 +55,7 @@ type Result struct {
 	Depth       int            // the depth of the last state that was found
 	Nodes       int            // the number of distinct contents of the coordination topic
 	ProcStates  int            // the number of distinct process states
-	Events      map[string]int // how often each event occurred, counted once per node
+	Events      map[string]int // how often each event occurred, counted once for each distinct content of the coordination topic
 	Delivering  [maxProcs]int  // for each process, the number of states in which it may deliver
 	Complete    bool
 	Violation   string

@@ -15,7 +15,8 @@ func coPartitioned() member.Wanted {
 	}}}
 }
 
-// exclusive reports whether two members must not deliver these partitions or topics at the same time (S3, S9).
+// exclusive reports whether two members must not deliver these partitions or topics at the same time
+// (invariants S3 and S9).
 func (c *Config) exclusive(a, b lease.Key) bool {
 	return conflicting(a, b) || c.Sets && a.Partition == b.Partition
 }

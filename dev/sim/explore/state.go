@@ -15,10 +15,10 @@ import (
 type state struct {
 	tip        int32           // the node that holds the coordination topic's contents
 	afterSetUp uint8           // how many records were appended after the set-up
-	copies     uint8           // how many of those left a duplicate in flight
+	copies     uint8           // how many of the appended records left a duplicate in flight
 	triggered  uint8           // one bit for each trigger that has happened
 	n          uint8           // the number of records in flight
-	age        [maxProcs]uint8 // how many quanta ago each process last ran
+	age        [maxProcs]uint8 // how many time steps ago each process last ran
 	instances  [maxProcs]uint8 // how many instances each process has had
 	finished   [maxKeys]uint8  // for each partition, one bit per message that an owner has finished since the latest Seek
 	procState  [maxProcs]int32 // the index of each process's state, or -1 if it is not running
@@ -63,7 +63,7 @@ func mix(a, b uint64) uint64 {
 	return hi ^ lo
 }
 
-// elapsed returns how far a process's clock advances in age quanta.
+// elapsed returns how far a process's clock advances in the given number of time steps.
 func (sp *space) elapsed(proc int, age uint8) time.Duration {
 	return sp.step[proc] * time.Duration(age)
 }
@@ -302,7 +302,7 @@ func (sp *space) noteFinished(s *state, m lateMessage) {
 }
 
 // checkFinished checks that a committed offset passes only messages that an owner has finished since
-// the latest Seek (S4).
+// the latest Seek (invariant S4).
 func (sp *space) checkFinished(s *state, rec *lease.Record, before, after *lease.World) string {
 	for i, k := range sp.cfg.Keys {
 		if k.Partition == lease.WholeTopic {

@@ -16,7 +16,8 @@ type livenessStats struct {
 	maxMoves        int64 // the most moves in one run
 }
 
-// settleTimes holds how long each run took to reach a goal, and which fraction of its bound that was.
+// settleTimes holds how long each run took to recover from its faults, and which fraction of the
+// allowed time that was.
 type settleTimes struct {
 	took  sim.Downtimes // the time taken, in ms
 	share sim.Downtimes // the time taken, in thousandths of the bound

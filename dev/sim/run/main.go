@@ -24,8 +24,8 @@ import (
 )
 
 const (
-	fullCoverageSeeds = 2000 // from this many seeds on, a zero in the coverage table fails the run
-	guidedSeeds       = 5000 // from this many seeds on, schedules are guided by coverage by default
+	fullCoverageSeeds = 2000 // with at least this many seeds, the command fails if any row of the coverage table never occurred
+	guidedSeeds       = 5000 // with at least this many seeds, the command by default also tries variations of runs that reached new coverage
 )
 
 func main() { os.Exit(run(os.Args[1:], os.Stdout)) }

@@ -87,8 +87,8 @@ func (rs results) next() uint64 {
 	return next
 }
 
-// sum returns a line with the totals of all runs. A seed that was run again counts once. The mutated
-// schedules of such a run are discounted in the same proportion.
+// sum returns a line with the totals of the results file. A seed that was run again counts only once.
+// If a line repeats some seeds, its count of mutated schedules is reduced in the same proportion.
 func (rs results) sum() string {
 	commits := map[string]bool{}
 	var schedules, again, steps int64

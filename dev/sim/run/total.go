@@ -43,7 +43,7 @@ func (t *total) add(res *sim.Result) {
 	t.guide.Learn(res)
 }
 
-// runAll runs the schedules in generations of up to 1000. It stops at the first violation, unless -all is set.
+// runAll runs the simulations in batches of up to 1000. It stops at the first violation, unless -all is set.
 func (o options) runAll(out io.Writer) int {
 	began := time.Now()
 	t := total{guide: sim.NewGuide(o.first, !o.guided)}

@@ -73,7 +73,7 @@ func (m *model) workerActions(s state, i int, do actionFunc) {
 	case w.phase == loading && mayLoad:
 		do(i, "loads", m.load)
 	case w.phase == running && w.step == 0:
-		for batch := range m.messages + 1 { // an empty batch stands for the commit that follows loading a checkpoint
+		for batch := range m.messages + 1 { // a transaction without messages models the commit that a new owner makes after loading a checkpoint
 			if batch&w.finished == 0 {
 				do(i, "writes its outputs", func(_ *state, w *worker) { m.begin(w, batch) })
 			}

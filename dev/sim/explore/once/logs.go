@@ -19,11 +19,11 @@ type change uint8
 
 const (
 	newOwner    change = iota // the owner is evicted, and a new instance joins and claims the partition
-	seek                      // an older member, at feature level 4, seeks to the start of the partition
-	oldSnapshot               // the older member announces a snapshot, which lacks the seek marks (the offsets of the latest Seeks)
+	seek                      // a member of an older release (feature level 4) seeks to the start of the partition
+	oldSnapshot               // a member of an older release announces a snapshot, which omits the offsets of the latest Seeks
 )
 
-// log is the state that a reader has derived from the coordination topic.
+// log is the state that a reader has derived from the coordination topic's records.
 type log struct {
 	world     *lease.World
 	extension extension.State

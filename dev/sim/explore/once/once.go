@@ -24,11 +24,11 @@ const (
 	About = "successive claims commit transactions, with a Seek, a lost snapshot section and a failed step"
 )
 
-// scenario bounds a search. If it has two messages, they can finish in either order.
+// scenario sets the limits of one search. If it has two messages, they can finish in either order.
 type scenario struct {
 	claims, failures uint8
 	messages         set
-	seeks            bool // allows one Seek, and one snapshot that loses the seek marks
+	seeks            bool // allows one Seek, and one snapshot by an older release that omits the Seek's offset
 }
 
 var scenarios = []scenario{
@@ -105,7 +105,7 @@ type Result struct {
 	States, Transitions int
 	Violation           string
 	Script              string // the actions that lead to the violation
-	Warned, Finished    int    // states after a warning, and states in which every output is committed
+	Warned, Finished    int    // how many states follow a warning about an ignored checkpoint, and in how many every output is committed
 }
 
 type model struct {

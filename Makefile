@@ -39,7 +39,7 @@ ui: ## Show the status page with a sample fleet | LISTEN=localhost:8080
 	@bin/marshal ui -demo $(if $(LISTEN),-listen "$(LISTEN)")
 
 # With this, tests play all their random rounds and costly cases. Only a plain `make test` turns it off.
-export MARSHAL_LONG_TESTS = 1
+export LONG_TESTS = 1
 
 # With -short, tests play few rounds in any case. Each package runs on one thread, because on the fake clock
 # several would spend a third of their time waking each other.
@@ -99,7 +99,7 @@ test: ## Run the tests of the library, the command and the examples, in random o
 # Linking takes a quarter of the time, and Go's cache holds no test programs. With -o, Go keeps them in tmp/tests
 # (about 1 GB), and links only those that have changed. The command's has the root's name, so it gets its own directory.
 .PHONY: test-library test-command test-race test-norace test-modules
-test-library test-command: export MARSHAL_LONG_TESTS = $(if $(SHORT),0,1)
+test-library test-command: export LONG_TESTS = $(if $(SHORT),0,1)
 test-library: export MARSHAL_EXAMPLES_DIR = $(CURDIR)/tmp/tests/programs/
 test-library:
 	$(LIST) && $(call TEST) -p 4 -o tmp/tests/ $(TESTFLAGS) $(SLOW) ./$(FORWARDER) $$(grep -v '/marshal/marshal$$' <<<"$$packages")

@@ -54,7 +54,7 @@ func command(ctx context.Context, p *pkg, binary string, l limits, args ...strin
 	const withLimits = `ulimit -t "$0" -d "$1" -c 0; shift; exec "$@"`
 	cmd := exec.CommandContext(ctx, "bash", append([]string{"-c", withLimits, strconv.Itoa(l.seconds), strconv.Itoa(l.kib), binary}, args...)...)
 	cmd.Dir = p.dir
-	cmd.Env = append(cmd.Environ(), "MARSHAL_LONG_TESTS=1") // run every round of the randomized tests
+	cmd.Env = append(cmd.Environ(), "LONG_TESTS=1") // run every round of the randomized tests
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
 	return cmd, &out

@@ -29,7 +29,7 @@ func (j copyJob) with(change func(*copyJob)) copyJob {
 	return j
 }
 
-// Each case takes about half a minute, so the test runs only with MARSHAL_LONG_TESTS=1.
+// Each case takes about half a minute, so the test runs only with LONG_TESTS=1.
 func TestCopyThroughputComparedWithFranzGo(t *testing.T) {
 	if !rounds.Full() {
 		t.Skip("TestABacklogKeepsEveryLeaderBusy covers the same paths")

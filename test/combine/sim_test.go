@@ -15,7 +15,7 @@ import (
 )
 
 var (
-	seedCount  = flag.Uint64("seeds", 0, "how many seeds each randomized test runs (default 2, or 10 with MARSHAL_LONG_TESTS=1)")
+	seedCount  = flag.Uint64("seeds", 0, "how many seeds each randomized test runs (default 2, or 10 with LONG_TESTS=1)")
 	firstSeed  = flag.Uint64("first", 0, "the first of those seeds")
 	historyDir = flag.String("logs", "", "a directory for the histories of failed seeds, which are otherwise printed")
 )

@@ -17,7 +17,7 @@ import (
 )
 
 var (
-	seeds  = flag.Uint64("seeds", 0, "how many seeds to run (default 2, or 8 with MARSHAL_LONG_TESTS=1)")
+	seeds  = flag.Uint64("seeds", 0, "how many seeds to run (default 2, or 8 with LONG_TESTS=1)")
 	first  = flag.Uint64("first", 0, "the first seed")
 	logs   = flag.String("logs", "", "an existing directory in which to keep the workers' logs")
 	broken = flag.String("break", "", "a rule to break; needs -tags marshalbreak")

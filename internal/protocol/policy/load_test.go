@@ -17,7 +17,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
-var shufflesFlag = flag.Uint64("shuffles", 0, "how many orders of the rates each load test tries (default 2, or 10 with MARSHAL_LONG_TESTS=1)")
+var shufflesFlag = flag.Uint64("shuffles", 0, "how many orders of the rates each load test tries (default 2, or 10 with LONG_TESTS=1)")
 
 func shuffles() uint64 { return cmp.Or(*shufflesFlag, rounds.Count(10, 2)) }
 

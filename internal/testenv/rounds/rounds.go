@@ -1,5 +1,5 @@
 // Package rounds sizes the tests that play many random rounds or costly cases. By default they play
-// few, so that go test is quick. The environment variable MARSHAL_LONG_TESTS=1 makes them play all.
+// few, so that go test is quick. The environment variable LONG_TESTS=1 makes them play all.
 // Together with -short, it plays all cases but few rounds, which suits the race detector.
 //
 // The package imports no other package of this module, so that the tests of the pure packages can use it.
@@ -10,9 +10,10 @@ import (
 	"testing"
 )
 
-func long() bool { return os.Getenv("MARSHAL_LONG_TESTS") == "1" }
+// long reads the switch. Its name has no prefix, because the command warns of unknown MARSHAL_ variables.
+func long() bool { return os.Getenv("LONG_TESTS") == "1" }
 
-// Full reports whether tests play all their rounds: with MARSHAL_LONG_TESTS=1 and without -short.
+// Full reports whether tests play all their rounds: with LONG_TESTS=1 and without -short.
 func Full() bool { return long() && !testing.Short() }
 
 // Count returns how many independent random rounds a test plays: full if [Full] is true, and otherwise few.
@@ -23,7 +24,7 @@ func Count(full, few uint64) uint64 {
 	return few
 }
 
-// Cases returns the cases of a costly test: the named ones, or all with MARSHAL_LONG_TESTS=1.
+// Cases returns the cases of a costly test: the named ones, or all with LONG_TESTS=1.
 func Cases[C any](t *testing.T, all map[string]C, names ...string) map[string]C {
 	t.Helper()
 	named := map[string]C{}

@@ -16,7 +16,7 @@ func TestBrokenRules(t *testing.T) {
 		defer rule.Break(rule.None)
 		for seed := range uint64(100) {
 			if r := runSeed(t, seed, t.TempDir()); r.Overlaps > 0 {
-				t.Logf("the checker caught it after %d seeds: %s", seed+1, r.Line())
+				t.Logf("caught by the script after %d seeds: %s", seed+1, r.Line()) // dev/mutants parses this line
 				return
 			}
 		}

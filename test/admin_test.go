@@ -286,7 +286,7 @@ func TestAdminUndrainOfAStoppedMemberCanBeRepeated(t *testing.T) {
 
 func TestAdminRejectsInvalidQueries(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		admin, ctx := newEnv(t).marshaler("a", longLease).Admin(), within(t, patience)
+		admin, ctx := newEnv(t).marshaler("a", unhurried).Admin(), within(t, patience)
 		var none context.Context
 		_, err := admin.State(none, testGroup)
 		assert.ErrorIs(t, err, marshal.ErrNilContext)
@@ -306,7 +306,7 @@ func TestAdminRejectsInvalidQueries(t *testing.T) {
 func TestWhyReportsAMissingTopicOrPartition(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "orders")
-		m := b.marshaler("a", longLease)
+		m := b.marshaler("a", unhurried)
 		b.consumer(m, marshal.ConsumerOptions{}, "orders")
 		eventually(t, "the claims", func() bool { return claimCount(m) == 4 })
 

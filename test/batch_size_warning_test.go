@@ -90,7 +90,7 @@ func TestRunBatchWarnsOnceWhenALimitKeepsBatchesSmall(t *testing.T) {
 	}
 }
 
-// These cases take seconds, so make test runs none of them.
+// These cases take seconds, so they run only with LONG_TESTS=1.
 func TestRunBatchWarnsWhenALimitShrinksVeryLargeBatches(t *testing.T) {
 	rows := marshal.BatchOptions{Size: 100_000, Wait: 5 * time.Second}
 	for advice, s := range rounds.Cases(t, map[string]batchBacklog{

@@ -285,7 +285,7 @@ func TestCrashDuringABatchRepeatsOnlyThatBatch(t *testing.T) {
 func TestRunBatchRejectsInvalidArguments(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
-		c := b.consumer(b.marshaler("a", longLease), marshal.ConsumerOptions{}, "t")
+		c := b.consumer(b.marshaler("a", unhurried), marshal.ConsumerOptions{}, "t")
 		h := func(context.Context, []*marshal.Message) error { return nil }
 		assert.ErrorContains(t, c.RunBatch(t.Context(), nil, marshal.BatchOptions{}, marshal.RunOptions{}), "RunBatch requires a handler")
 		assert.ErrorContains(t, c.RunBatch(t.Context(), h, marshal.BatchOptions{}, marshal.RunOptions{Concurrency: -1}), "Concurrency is -1")
@@ -306,7 +306,7 @@ func TestRunBatchMixesPartitionsAndEachMessageKeepsItsFencingToken(t *testing.T)
 			_, err := b.Produce(topic, 0, testutil.Message{Value: []byte(topic)})
 			require.NoError(t, err)
 		}
-		c := b.consumer(b.marshaler("a", longLease), marshal.ConsumerOptions{}, "t", "u")
+		c := b.consumer(b.marshaler("a", unhurried), marshal.ConsumerOptions{}, "t", "u")
 		ctx, stop := context.WithTimeout(t.Context(), patience)
 		defer stop()
 		var deadLetter *marshal.Message

@@ -184,7 +184,7 @@ func TestConcurrentBatchCommitsInOppositeOrdersDoNotDeadlock(t *testing.T) {
 func TestCommitMessagesAcceptsAMessageFromAnotherMarshaler(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b, c, ms := twoPartitionsInFlight(t)
-		other := b.consumer(b.marshaler("b", longLease), marshal.ConsumerOptions{}, "u")
+		other := b.consumer(b.marshaler("b", unhurried), marshal.ConsumerOptions{}, "u")
 		require.NoError(t, other.CommitMessages(within(t, patience), ms[0][0]))
 		assert.EqualValues(t, 1, c.Marshaler().GetPartitionClaim("t", 0).LastOffset)
 	})

@@ -414,7 +414,7 @@ func TestJoinFailsWithErrUpgradeNeededAfterANewerVersionRecord(t *testing.T) {
 func TestARefusedJoinIsReportedAndMakesTheMemberUnhealthy(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
-		m := b.marshaler("a", longLease)
+		m := b.marshaler("a", unhurried)
 		heard := listen(t, m)
 		synctest.Wait() // waits until the first heartbeat is written, which could otherwise use up the refusals
 		// The broker must refuse two writes: the batch that holds the Join record, and then the retry,

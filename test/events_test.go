@@ -351,7 +351,7 @@ func TestUpgradeNeededEventEndsAllClaims(t *testing.T) {
 func TestClientIDInUseEventIsSentForEachProcessWithTheSameID(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
-		heard := listen(t, b.marshaler("a", longLease))
+		heard := listen(t, b.marshaler("a", unhurried))
 		for id := range byte(3) {
 			other := b.NewFakeMember(id + 1)
 			other.TTL = lease.MaxTTL
@@ -365,11 +365,11 @@ func TestClientIDInUseEventIsSentForEachProcessWithTheSameID(t *testing.T) {
 func TestEachMemberThatDisagreesOnClaimEntireTopicIsReported(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
-		m := b.marshaler("a", longLease)
+		m := b.marshaler("a", unhurried)
 		b.consumer(m, marshal.ConsumerOptions{}, "t")
 		heard := listen(t, m)
 		for _, client := range []string{"second", "third"} {
-			b.consumer(b.marshaler(client, longLease), marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
+			b.consumer(b.marshaler(client, unhurried), marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
 			heard.waitText(t, marshal.MixedClaims, client)
 		}
 		assert.Len(t, heard.of(marshal.MixedClaims), 2)

@@ -293,7 +293,7 @@ func TestMemberWarnsWhenItSkipsAnOversizedCoordinationBatch(t *testing.T) {
 		b := newEnv(t)
 		b.SkipAudit = "the batch is too large to be a member's"
 		log, seen := testenv.CaptureLogs(t)
-		b.marshaler("a", longLease, marshal.WithLogger(log))
+		b.marshaler("a", unhurried, marshal.WithLogger(log))
 		b.appendOversizedBatch()
 		eventually(t, "the warning", func() bool { return seen.Has("warning", "skipping a batch that cannot be read") })
 	})

@@ -139,9 +139,7 @@ func TestBalanceByLoadIsOffWhileAMemberRunsAnOlderRelease(t *testing.T) {
 		eventually(t, "balance by count", func() bool { return claimCount(first) == 3 && claimCount(second) == 3 })
 		const notice = `BalanceByLoad is off for t: member "veteran"`
 		assert.Contains(t, strings.Join(first.State().Notices, "\n"), notice)
-		eventually(t, "the event", func() bool {
-			return slices.ContainsFunc(events.of(marshal.BalancingChanged), func(e marshal.Event) bool { return strings.Contains(e.Text, notice) })
-		})
+		events.waitText(t, marshal.BalancingChanged, notice)
 
 		old.Write(lease.Record{Kind: lease.KindLeave})
 		eventually(t, "balance by load again", balanced)

@@ -53,9 +53,6 @@ var (
 	upTo            = testenv.UpTo
 )
 
-// longLease outlasts a test's faults. Members have a lease of testTTL unless they ask for this one.
-var longLease = marshal.WithLease(10*time.Second, testTTL/5)
-
 // testEnv is an embedded broker with helpers that start members on it.
 type testEnv struct {
 	t testing.TB

@@ -166,7 +166,7 @@ func TestPausedPartitionDeliversNothingAndKeepsItsClaim(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 100)
-		m := b.marshaler("a", longLease)
+		m := b.marshaler("a", unhurried)
 		c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
 		c.Pause("t", 1) // before it is claimed
 		k := collect(t, c)
@@ -194,7 +194,7 @@ func TestPausedPartitionDeliversNothingAndKeepsItsClaim(t *testing.T) {
 func TestPauseOfATopicAppliesToPartitionsAddedLater(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
-		c := b.consumer(b.marshaler("a", longLease), marshal.ConsumerOptions{}, "t")
+		c := b.consumer(b.marshaler("a", unhurried), marshal.ConsumerOptions{}, "t")
 		k := collect(t, c)
 		c.Pause("t")
 		c.Resume("t", 5)

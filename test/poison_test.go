@@ -125,13 +125,13 @@ func TestEachNewPoisonMessageMovesThePartitionAgain(t *testing.T) {
 		log, seen := testenv.CaptureLogs(t)
 		var visits [2]atomic.Int32
 		for _, client := range []string{"a", "b"} {
-			c := b.consumer(b.marshaler(client, longLease, marshal.WithLogger(log)), poisonOptions, "t")
+			c := b.consumer(b.marshaler(client, unhurried, marshal.WithLogger(log)), poisonOptions, "t")
 			collectBut(t, c, func(m *marshal.Message) bool { return visits[m.Offset].Add(1) == 1 })
 			eventually(t, "an owner", func() bool { return c.Marshaler().IsClaimed("t", 0) })
 		}
 		b.ProduceNumbered("t", 1, 0, 1)
 		b.WaitCommitted("t", 0, 1)
-		collect(t, b.consumer(b.marshaler("c", longLease), poisonOptions, "t"))
+		collect(t, b.consumer(b.marshaler("c", unhurried), poisonOptions, "t"))
 		b.ProduceNumbered("t", 1, 1, 1)
 		b.WaitCommitted("t", 0, 2)
 		assert.Equal(t, 2, seen.Count("warning", "releasing the partition to"))

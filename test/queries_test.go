@@ -140,7 +140,7 @@ func TestGetPartitionOffsetsForgetsTheOffsetOfARecreatedTopic(t *testing.T) {
 func TestPartitionsReturnsInTimeWhileNoBrokerResponds(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
-		m := b.marshaler("m", longLease)
+		m := b.marshaler("m", unhurried)
 		b.Faults().Add(testutil.Fault{Client: "m", Do: testutil.Cut})
 		began := time.Now()
 		done := make(chan int, 1)

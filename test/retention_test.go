@@ -3,8 +3,6 @@ package test
 import (
 	"encoding/binary"
 	"fmt"
-	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -141,9 +139,7 @@ func TestRecreatedTopicIsReadFromItsBeginning(t *testing.T) {
 					b.WaitCommitted("t", 0, int64(first)+2000)
 					assert.False(t, negative, "the lag must never be negative")
 					if !down {
-						eventually(t, "an event that reports the re-creation", func() bool {
-							return slices.ContainsFunc(heard.of(marshal.TopicChanged), func(e marshal.Event) bool { return strings.Contains(e.Text, "was re-created") })
-						})
+						heard.waitText(t, marshal.TopicChanged, "was re-created")
 					}
 				})
 			})

@@ -68,7 +68,8 @@ func (c *backlogFixture) readChannelInParallel() {
 	}
 }
 
-// forEachReadMode runs f for each way of reading that handles partitions concurrently. make test runs only the first.
+// forEachReadMode runs f for each way of reading that handles partitions concurrently.
+// Without LONG_TESTS=1, it runs only the first.
 func forEachReadMode(t *testing.T, b backlog, f func(*testing.T, *backlogFixture)) {
 	for _, way := range rounds.First(1, []readMode{runByPartition, readClaims, readChannel}) {
 		t.Run(string(way), func(t *testing.T) {

@@ -16,7 +16,7 @@ type Facts struct {
 	Sought    bool             // Progress comes from a Seek that is newer than Kafka's offset
 	HasRanges bool             // offsets above Progress are recorded as finished
 	Incumbent bool             // the Marshal group had the topic before any consumer group did
-	Orphaned  bool             // its owner crashed while this consumer ran, so the group never stopped
+	Orphaned  bool             // its owner crashed while another worker of the topic ran; see Orphans
 	Stray     *extension.Stray // what an earlier owner recorded, if anything
 
 	// From Kafka's group coordinator.

@@ -101,6 +101,7 @@ func TestRecordWithARepeatedOrLowerSequenceNumberIsIgnored(t *testing.T) {
 func TestEveryAcceptedRecordRenewsTheLeaseOfItsAuthor(t *testing.T) {
 	s := newScript(t)
 	s.join("a", "b")
+	var joined int64
 	for _, rec := range []Record{
 		join("client-a"), {Kind: KindHeartbeat}, {Kind: KindClaim}, {Kind: KindRelease}, {Kind: KindEvict}, {Kind: KindDirective},
 	} {
@@ -111,6 +112,10 @@ func TestEveryAcceptedRecordRenewsTheLeaseOfItsAuthor(t *testing.T) {
 		assert.Equal(t, s.seqs["a"], s.w.Instance(id("a")).Seq)
 		assert.Equal(t, 1_000+o, s.w.Instance(id("a")).RenewedTime, "RenewedTime, which is only for display, must be the record's timestamp")
 		assert.Equal(t, b, s.renewed("b"), "no other instance may be renewed")
+		if rec.Kind == KindJoin {
+			joined = o
+		}
+		assert.Equal(t, joined, s.w.Instance(id("a")).LastJoin)
 	}
 }
 

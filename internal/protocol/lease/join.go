@@ -26,7 +26,7 @@ func (a *applier) storeJoin(in *instance) *instance {
 	if in == nil {
 		in = w.create(a.rec)
 	}
-	in.size = size
+	in.size, in.LastJoin = size, a.rec.Offset
 	in.Interests, in.Pinned = w.internInterests(j.Interests), w.copyKeys(j.Pinned)
 	w.releaseInterests(old)
 	w.sumInstance(in)

@@ -74,11 +74,7 @@ func (c *chaos) replicas(brokers ...int32) {
 }
 
 // inSync waits until exactly these brokers are the in-sync replicas of the coordination topic.
-func (c *chaos) inSync(brokers ...int32) {
-	c.retryAdmin("the in-sync replicas", func(_ sarama.Client, admin sarama.ClusterAdmin) error {
-		return inSync(admin, coordinationTopic, brokers...)
-	})
-}
+func (c *chaos) inSync(brokers ...int32) { c.awaitInSync(coordinationTopic, brokers...) }
 
 func (c *chaos) setConfig(name, value string) {
 	entry := map[string]sarama.IncrementalAlterConfigsEntry{name: {Operation: sarama.IncrementalAlterConfigsOperationSet, Value: &value}}

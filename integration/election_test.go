@@ -123,13 +123,13 @@ func (s *fixture) electUnclean(topic string, n int, broker int32) {
 	})
 }
 
-// While the group is stopped, an unclean election truncates records that the group has read (KIP-320).
-// New records reuse their offsets, so the next worker must resume at the truncation point.
-func TestUncleanElectionRewindsAStoppedGroup(t *testing.T) {
-	requireBrokers(t, threeBrokers)
-	s := newFixture(t, ttl(2*time.Second))
-	const kept, lost, others = 100, 50, 80
-	topic := "t-" + s.run
+// awaitInSync waits until inSync accepts the topic.
+func (s *fixture) awaitInSync(topic string, brokers ...int32) {
+	s.retryAdmin("the in-sync replicas of "+topic, func(_ sarama.Client, admin sarama.ClusterAdmin) error { return inSync(admin, topic, brokers...) })
+}
+
+// createOnTwoBrokers creates a topic of one partition on brokers 1 and 2, which accepts writes with one of them.
+func (s *fixture) createOnTwoBrokers(topic string) {
 	one := "1"
 	s.wait("the topic", func() bool {
 		err := s.admin.CreateTopic(topic, &sarama.TopicDetail{
@@ -137,10 +137,20 @@ func TestUncleanElectionRewindsAStoppedGroup(t *testing.T) {
 		}, false)
 		return err == nil || s.partitions(topic) == 1
 	})
-	s.retryAdmin("both replicas to be in sync", func(_ sarama.Client, admin sarama.ClusterAdmin) error { return inSync(admin, topic, 1, 2) })
+	s.awaitInSync(topic, 1, 2)
+}
+
+// While the group is stopped, an unclean election truncates records that the group has read (KIP-320).
+// New records reuse their offsets, so the next worker must resume at the truncation point.
+func TestUncleanElectionRewindsAStoppedGroup(t *testing.T) {
+	requireBrokers(t, threeBrokers)
+	s := newFixture(t, ttl(2*time.Second))
+	const kept, lost, others = 100, 50, 80
+	topic := "t-" + s.run
+	s.createOnTwoBrokers(topic)
 	s.fill(topic, 1, kept)
 	kafkaScript(t, "kill", "2")
-	s.retryAdmin("broker 1 to be the only in-sync replica", func(_ sarama.Client, admin sarama.ClusterAdmin) error { return inSync(admin, topic, 1) })
+	s.awaitInSync(topic, 1)
 	s.fill(topic, 1, lost)
 	s.start(s.worker("a", []string{topic}))
 	s.awaitBalanced(1, 1)

@@ -9,6 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
@@ -72,6 +74,14 @@ func TestOffsetResetIsAdoptedIfNoWorkerOfItsTopicKeptRunning(t *testing.T) {
 		},
 		"a member that starts its first consumer after the reset": func(b *testEnv, m *marshal.Marshaler) (_, _ func()) {
 			return nil, func() { b.commitsFirstTen(m, "t") }
+		},
+		"a member that then writes a snapshot": func(b *testEnv, m *marshal.Marshaler) (_, _ func()) {
+			return nil, func() {
+				b.commitsFirstTen(m, "t")
+				time.Sleep(100 * time.Millisecond) // for its subscription to be read
+				b.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: 1, WantsBase: true}}))
+				b.awaitRecord("snapshot by")
+			}
 		},
 		"a member that stops its consumer for the reset": func(b *testEnv, m *marshal.Marshaler) (_, _ func()) {
 			c := b.consumer(m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "t")

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
@@ -329,5 +330,17 @@ func TestHandoverDeliversWhileTheReadOfTheLeaderEpochHangs(t *testing.T) {
 		assert.ErrorIs(t, w.consumer.Close(ctx), context.DeadlineExceeded)
 		assert.Equal(t, time.Second, time.Since(closing))
 		e.Faults().Clear()
+	})
+}
+
+func TestFlushNamesTheCauseIfTheLeaderEpochCannotBeRead(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		e := newElectionEnv(t)
+		first := e.caughtUp(marshal.ConsumerOptions{})
+		e.loseLeader()
+		w := e.replace(first, "next", "", marshal.ConsumerOptions{CommitInterval: time.Minute})
+		loading := e.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.OffsetFetch, kmsg.OffsetCommit}, Err: kerr.CoordinatorLoadInProgress, Count: -1})
+		defer loading.Remove()
+		assert.ErrorContains(t, w.consumer.Flush(within(t, 2*time.Second)), "COORDINATOR_LOAD_IN_PROGRESS")
 	})
 }

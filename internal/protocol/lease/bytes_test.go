@@ -156,6 +156,15 @@ func TestCloneOfAWorldStateIsIndependent(t *testing.T) {
 	assert.NotZero(t, c.Instance(id("a")).RenewedTime, "display-only fields must be copied too")
 }
 
+func TestLastJoinFromASnapshotIsTheLastRenewal(t *testing.T) {
+	s := newScript(t)
+	s.join("a")
+	renewed := s.write("a", Record{Kind: KindHeartbeat})
+	parsed, err := ParseWorld(s.w.AppendBinary(nil))
+	require.NoError(t, err)
+	assert.Equal(t, renewed, parsed.Instance(id("a")).LastJoin)
+}
+
 func TestParseWorldAcceptsOnlyTheCanonicalEncoding(t *testing.T) {
 	b := sampleWorld(t).w.AppendBinary(nil)
 	for n := range b {

@@ -155,6 +155,7 @@ func (p *parser) instance() *instance {
 	}
 	in.Seq = p.uint()
 	in.FirstJoin, in.Renewed = p.offset(), p.offset()
+	in.LastJoin = in.Renewed
 	in.Load = Load{InFlight: p.signed(), Lag: p.signed()}
 	in.Interests = p.interests()
 	in.Pinned = p.pinned()

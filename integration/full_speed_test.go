@@ -78,6 +78,9 @@ func TestEmitLosesAndRepeatsNoOutputDuringFaults(t *testing.T) {
 				faults[injected%len(faults)]()
 			}
 			p.awaitOutputs(messages)
+			if once { // a worker that was just killed may be handed partitions, and only their next owner commits them to Kafka
+				p.awaitBalanced(2, partitions)
+			}
 			result := p.finishAndCheck()
 			figure(t, "copying with ExactlyOnce=%t through %d elections or kills and %d cuts: %v", once, injected, wire.cuts, result)
 			assert.GreaterOrEqual(t, injected, len(faults), "the copy ended before each kind of fault was injected")

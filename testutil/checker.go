@@ -232,6 +232,11 @@ func (j *checker) checkRedeliveries(p Place, claims []*claim, n int) {
 			if cause == "" { // a loss of coordination records may have rewound the next claim, which then left these offsets to a later owner
 				cause, at = j.cause(x, before[i+1])
 			}
+			for _, between := range before[i+1:] { // if y began during a loss, an earlier one may still be the cause
+				if earlier, cutoff := j.cause(x, between); cause == AfterLoss && earlier == AfterLoss {
+					at = min(at, cutoff)
+				}
+			}
 			at = min(at, before[i+1].first) // the old claim's commits no longer counted once its successor had started
 		}
 		done := j.finishedBy(p, x.by, at).without(refused(p, x))

@@ -50,10 +50,14 @@ func TestJudgeExcusesRepeatsByLaterOwnersAfterCoordinationRecordLoss(t *testing.
 		p c cc
 		h 900 901 t 0 300 1 1
 		c 902 t 0 300 1 1`
-	check := func(loss Loss) error {
-		return Judge(Evidence{Logs: logs(t, run), Produced: produced(0, 3), CommitWithin: 20, Losses: []Loss{loss}}).Err()
+	check := func(losses ...Loss) error {
+		return Judge(Evidence{Logs: logs(t, run), Produced: produced(0, 3), CommitWithin: 20, Losses: losses}).Err()
 	}
 	assert.NoError(t, check(Loss{110, 150, 300}))
 	assert.ErrorContains(t, check(Loss{140, 150, 300}), "c received 1 again", "a had committed it before the loss")
 	assert.ErrorContains(t, check(Loss{110, 150, 190}), "c received 1 again", "b took over after the loss")
+
+	second := Loss{800, 950, 1000}
+	assert.NoError(t, check(Loss{110, 150, 300}, second), "c took over during a second loss")
+	assert.ErrorContains(t, check(Loss{140, 150, 300}, second), "c received 1 again", "a had committed it before both losses")
 }

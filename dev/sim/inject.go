@@ -403,6 +403,9 @@ func (s *simulation) rebuildReference(cut int64) {
 			if p.lastSeek >= cut {
 				p.lastSeek = -1
 			}
+			if p.lastOrdinarySeek >= cut {
+				p.lastOrdinarySeek = -1
+			}
 		}
 	}
 }

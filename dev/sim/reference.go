@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"encoding/binary"
 	"slices"
 	"time"
 
@@ -363,12 +364,20 @@ func (s *simulation) chainBelow(base history.Base) uint64 {
 	if s.truncated && base.World.Last() >= 0 {
 		// The Snapshot may include records that were lost. The protocol's rolling hashes have to detect that.
 		for _, e := range slices.Backward(s.log.between(base.From, s.log.end())) {
-			if e.rec.Kind == lease.KindSnapshot && e.rec.Snapshot.Upto == base.From-1 && e.origin.chain != 0 {
+			if beginsSnapshotOf(&e.rec, base) && e.origin.chain != 0 {
 				return e.origin.chain
 			}
 		}
 	}
 	return e.chain
+}
+
+// beginsSnapshotOf reports whether rec is the first chunk of the Snapshot that base was loaded from.
+// Snapshots from before and after a truncation can end at one offset. The rolling hash, with which the
+// payload starts, tells them apart.
+func beginsSnapshotOf(rec *lease.Record, base history.Base) bool {
+	return rec.Kind == lease.KindSnapshot && rec.Snapshot.Upto == base.From-1 && rec.Snapshot.Index == 0 &&
+		bytes.HasPrefix(rec.Snapshot.Chunk, binary.LittleEndian.AppendUint64(nil, base.Hash))
 }
 
 // compareBase checks that the world state that a process has loaded from a Snapshot equals the

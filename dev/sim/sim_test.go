@@ -116,6 +116,8 @@ var regressionSeeds = []struct {
 	{150018638, "the wall clock was set back between a suspension and the next tick, which is exception 3 of S3"},
 	{180087325, "a partition went to a member that pins it, which cancelled a move in progress; the simulator recorded no change of the assignment"},
 	{102705, "a fencing token that stemmed from a lost record was compared with later tokens, although lost records are an exception of S3"},
+	{11030031, "a Seek was lost with the end of the coordination topic, but the simulator still let it cancel an earlier skip"},
+	{11030191, "two Snapshots ended at one offset, from before and after a truncation; the simulator took the last for the one that a process had loaded"},
 }
 
 func TestSeedsThatOnceFoundBugsBreakNoInvariant(t *testing.T) {

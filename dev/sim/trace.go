@@ -76,10 +76,7 @@ func recordDetail(rec *lease.Record) string {
 		if c, ok := extension.ParseControl(rec); ok {
 			return fmt.Sprintf(" s%d %s %s:%d", rec.Seq, c.Verb(), cmp.Or(c.Client, keyString(c.Key)), c.Offset)
 		}
-		if rec.Directive.Kind == extension.Acknowledge {
-			return fmt.Sprintf(" s%d acknowledges %d", rec.Seq, rec.Directive.Next)
-		}
-		fmt.Fprintf(&b, " seek %s to %d e%d", keyString(rec.Directive.Key), rec.Directive.Next, rec.Directive.Epoch)
+		b.WriteString(" " + directiveDetail(&rec.Directive))
 	case lease.KindSnapshot:
 		fmt.Fprintf(&b, " upto %d %d/%d", rec.Snapshot.Upto, rec.Snapshot.Index+1, rec.Snapshot.Count)
 	case lease.KindBase:
@@ -88,6 +85,33 @@ func recordDetail(rec *lease.Record) string {
 		fmt.Fprintf(&b, " wants base %t", rec.Probe.WantsBase)
 	}
 	return b.String()
+}
+
+// directiveNames has the directives that are neither a Seek nor part of an operator's command.
+var directiveNames = map[lease.DirectiveKind]string{
+	lease.Consuming: "consuming", lease.StraysSeen: "strays seen", lease.StraysGone: "strays gone",
+	extension.ReportConditions: "reports conditions", extension.ReportCrashes: "reports crashes", extension.ReportInterruptions: "reports interruptions",
+	extension.RequestReplay: "requests a replay", extension.ReportReplay: "reports a replay",
+	extension.LettersDone: "dead letters done", extension.LetterTopic: "dead-letter topic",
+}
+
+// directiveDetail formats a directive that is not an operator's command.
+func directiveDetail(d *lease.Directive) string {
+	switch d.Kind {
+	case extension.Acknowledge:
+		return fmt.Sprintf("acknowledges %d", d.Next)
+	case lease.Seek:
+		name := "seek"
+		if extension.IsRestoringSeek(d) {
+			name = "restoring seek"
+		}
+		return fmt.Sprintf("%s %s to %d e%d", name, keyString(d.Key), d.Next, d.Epoch)
+	}
+	name := cmp.Or(directiveNames[d.Kind], fmt.Sprintf("kind %d", d.Kind))
+	if d.Key.Topic == "" {
+		return name
+	}
+	return name + " " + keyString(d.Key)
 }
 
 // tracePlan writes to the trace the partition moves that an assignment requires, and the counts of

@@ -223,8 +223,21 @@ func (o options) add(t *total, out io.Writer, c *explore.Config, r *explore.Resu
 		t.violations++
 		t.caught = r
 		fmt.Fprintf(out, "explore: %s: %s\n%s", c.Name, r.Violation, r.Script)
-		fmt.Fprintf(out, "rerun: go -C dev run ./sim/explore/run -config %s -replay FILE, with these lines in FILE\n", c.Name)
+		fmt.Fprintln(out, "rerun:", o.rerunCommand(c))
 	}
+}
+
+// rerunCommand returns how to reproduce a violation. A configuration of authors prints records, which
+// are no script, so it has to be searched again.
+func (o options) rerunCommand(c *explore.Config) string {
+	command := "go -C dev run ./sim/explore/run -config " + c.Name
+	if o.broken != rule.None {
+		command = fmt.Sprintf("go -C dev run -tags marshalbreak ./sim/explore/run -config %s -break %s", c.Name, o.broken)
+	}
+	if len(c.Authors) > 0 {
+		return command
+	}
+	return command + " -replay FILE, with these lines in FILE"
 }
 
 func (o options) report(out io.Writer, t *total, took time.Duration) int {

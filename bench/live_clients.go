@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"net"
@@ -17,9 +18,13 @@ import (
 // liveModes call a handler until they fail. They start at the end of a topic that has a producer.
 var liveModes = map[string]func(context.Context, content, handleFunc) error{
 	"marshal-channel": liveChannel, "marshal-batches": liveBatches, "marshal-run": liveRun,
-	"franz-group": liveFranz, "franz-pool": liveFranzPool,
+	"franz-group": liveFranz, "franz-pool": liveFranzPool, untrackedMode: liveFranz,
 	"sarama-group": liveSarama, "kafkago-reader": liveKafkago, "floor": floor,
 }
+
+// untrackedMode is a franz-go group whose pool marks no records. It autocommits what it has polled, so
+// a crash can lose messages.
+const untrackedMode = "franz-untracked"
 
 // pooled returns a function that has one of n goroutines call work, or work itself if n is 0.
 func pooled[T any](n int, work func(T)) func(T) {
@@ -113,7 +118,7 @@ func liveRun(ctx context.Context, c content, handle handleFunc) error {
 	return consumer.Run(ctx, func(_ context.Context, m *marshal.Message) error {
 		handle(m.Value, m.Partition, m.Offset)
 		return nil
-	}, marshal.RunOptions{Concurrency: concurrency(c.Delay)})
+	}, marshal.RunOptions{Concurrency: cmp.Or(c.Workers, concurrency(c.Delay))})
 }
 
 // liveFranz marks records only if it has a pool, where autocommit would commit unhandled ones.
@@ -122,7 +127,8 @@ func liveFranz(ctx context.Context, c content, handle handleFunc) error {
 		kgo.SeedBrokers(addresses()...), kgo.ConsumeTopics(*topic), kgo.ConsumerGroup(group), kgo.AutoCommitInterval(time.Second),
 		kgo.ConsumeResetOffset(kgo.NewOffset().At(c.startOffset())),
 	}
-	if c.Workers > 0 {
+	marks := c.Workers > 0 && *mode != untrackedMode
+	if marks {
 		options = append(options, kgo.AutoCommitMarks())
 	}
 	if c.Secure {
@@ -141,7 +147,7 @@ func liveFranz(ctx context.Context, c content, handle handleFunc) error {
 	}
 	work := pooled(c.Workers, func(r *kgo.Record) {
 		handle(r.Value, r.Partition, r.Offset)
-		if c.Workers > 0 {
+		if marks {
 			cl.MarkCommitRecords(r)
 		}
 	})

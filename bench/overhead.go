@@ -14,6 +14,7 @@ type pairing struct {
 
 var (
 	runPairing  = pairing{"marshal-run", "franz-pool", handlerRate}
+	callPairing = pairing{"marshal-run", untrackedMode, handlerRate}
 	oncePairing = pairing{"marshal-once", "franz-transact", rate}
 )
 
@@ -21,6 +22,7 @@ var (
 var overheadWorkloads = map[string]pairing{
 	"run_noop": runPairing, "run_noop_zipf": runPairing, "run_noop_100k": runPairing,
 	"run_2us": runPairing, "run_20us": runPairing, "run_10ms": runPairing,
+	"calls_250": callPairing, "calls_1000": callPairing, "calls_5000": callPairing,
 	"once_noop": oncePairing, "once_noop_128": oncePairing,
 	"backlog_pool": {"marshal-channel", "franz-group", handlerRate},
 	"1k":           {"marshal-batches", "franz-group", rate},

@@ -66,25 +66,9 @@ SLOW = ./test ./test/combine ./testutil/secure ./examples/... ./clientconfig ./i
 SEQUENTIAL = /internal/(.*/)?(audit|budget|diagnose|extension|flow|history|keyqueue|lease|member|offsetrules|outage|pace|policy|records|search|turns|txn|window|wire|withdraw)$$
 
 # These tests mostly copy, compress, hash or retry, which takes up to thirty times as long with the race detector. So
-# they run without it, and .ci/nightly runs all but the first with it.
-BULK_TESTS = HandoverWithABusyKeyIsQuickAndKeepsStateExact ExactlyOnceAddsLittleCostUnderAQuota \
-	AdvisedSizeLimitSufficesIfTheBrokerDecompressesTheRecord AnOversizedRecordBlocksOnlyItsKey BatchSizeAdaptsToMaxMessageBytes \
-	HostileRecords.* HostileBatches.* HostileValues.* RunKeepsNoBatches.* RunBoundsLarge.* SecurityOnTheEmbeddedBroker \
-	BadMessagesStillBecomeDeadLettersWithMaxOutage OutageMakesNoDeadLetterAndEndsQuickly LinearizeChecksALongHistoryInPieces \
-	WhyReportsAnyPersistentProduceErrorAsOneProblem WhyReportsATopicThatRefusesEveryWriteAsOneProblem \
-	ATopicThatRefusesEveryWriteBlocksOnlyOneKey ASlowLeaderStillGetsFullProduceRequests \
-	TransactionTimeoutGrowsForAMessageWithLargeOutputs AMessageTooLargeForAnyTransactionBlocksOnlyItsKey \
-	OutputsOfABusyPartitionSurviveEachProduceFault HangingKeysDoNotDelayHealthyOnes RecommendedOptionsWaitOutAPartialOutage \
-	AReplayRunsWhilePostponedMessagesFillTheWorkersMemory NewestMessageOfAKeyIsHandledLastIfFinishedRangesAreInDoubt \
-	RunDoesNotKeepTheBatchesOfFailedMessages RunBatchWarnsWhenALimitShrinksVeryLargeBatches ALaggingWorkerDownloadsItsBacklogOnce \
-	AWorkerKeepsUpWithFranzGoOverAHighLatencyNetwork RandomBacklogs GroupKeepsItsGuaranteesOverWeeksOfRestarts \
-	StartupSearchOfALongShardAvoidsRereadingRecords StartupIsSafeWhenRelyingOnAShardIndex \
-	WorkerDetectsAWrongShardIndexFromKafkasCommittedOffsets CommandsReadALongCoordinationHistoryOnceAndUseItsIndex \
-	StartupCatchesUpWithNewRecordsAfterSearchingALargeShard RandomStarts ABacklogDoesNotDelay.* AHangingBacklogDoesNot.* \
-	HealthyPartitionIsFetchedThoughTheRestOfItsTopicIsBlocked AllPartitionsAreDeliveredAtOnceIfABatchOfEachFitsInMemory \
-	HealthySuggestsASufficientMaxBufferedBytes RefetchesAreRareOnceEveryPartitionHasHadAHandlerCall \
-	FetchSizeGrowsWhenItLimitsThroughput ASaturatedLinkDoesNotMakePartitionsLookStuck ABacklogKeepsEveryLeaderBusy \
-	TransactionsKeepUpWithSlowAcknowledgements ASuddenBandwidthLimitOnlySlowsWritesDown CopyThroughputComparedWithFranzGo
+# they run without it, and .ci/nightly runs all but the first with it. The file has one pattern on each line, which
+# matches a test's name after "Test".
+BULK_TESTS = $(shell cat .ci/bulk-tests)
 BULK = Test($(shell tr ' ' '|' <<<'$(BULK_TESTS)'))
 BULK_PACKAGES = $(sort $(addprefix ./,$(dir $(shell git grep --untracked -lwE '^func $(BULK)' -- '*_test.go'))))
 
@@ -161,7 +145,7 @@ unusual: ## Run workers against embedded brokers that send unusual but legal res
 	@bin/unusual.test -test.run TestSeeds -test.timeout $$((120 + 3 * $(SEEDS)))s -seeds $(SEEDS) -first $(FIRST) -break "$(BREAK)" -logs "$(LOGS)"
 
 .PHONY: chaos
-chaos: ## Inject faults into 16 workers and three Kafka brokers | DURATION=900 (seconds) SEED=1 FAULTS=regexp
+chaos: ## Inject faults into 19 workers and three Kafka brokers | DURATION=900 (seconds) SEED=1 FAULTS=regexp
 	@DURATION="$(DURATION)" SEED="$(SEED)" FAULTS="$(FAULTS)" .ci/chaos chaos
 
 .PHONY: soak

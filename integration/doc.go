@@ -13,12 +13,12 @@
 //
 // # Chaos
 //
-// "make chaos" runs 16 workers on three brokers for 15 minutes, with slow handlers, whole-topic claims,
-// BalanceByLoad, CoPartition, topic patterns and aborted transactions. Six use Run and three RunBatch,
-// with failures, MaxOutage and MaxCrashes, and check the order of each key. Nine have hooks. The test
-// kills, freezes and restarts workers and brokers, cuts workers' networks, moves leaders, adds
-// partitions, re-creates topics, deletes records, replays messages, and forces an election that loses
-// coordination records.
+// "make chaos" runs 19 workers on three brokers for 15 minutes. Three form a group with ExactlyOnce. The
+// other 16 have slow handlers, whole-topic claims, BalanceByLoad, CoPartition, topic patterns and aborted
+// transactions. Six of those use Run and three RunBatch, with failures, MaxOutage and MaxCrashes, and check
+// the order of each key. Nine have hooks. The test kills, freezes and restarts workers and brokers, cuts
+// workers' networks, moves leaders, adds partitions, re-creates topics, deletes records, replays messages,
+// and forces an election that loses coordination records.
 //
 // After each fault, every partition must resume delivery, with no loss, overlap or regression. The last
 // message processed for a key must be its newest: if one is repeated, so are the later ones that Run

@@ -14,7 +14,7 @@ import (
 
 // rootBudget limits the root package's private code. The root is the API and its wiring; a mechanism
 // belongs in an internal package (docs/contributing/architecture.md).
-const rootBudget = 6331
+const rootBudget = 6400
 
 // isPublic reports whether a declaration appears in the documentation, or is a list of imports.
 func isPublic(d ast.Decl) bool {

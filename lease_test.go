@@ -70,7 +70,8 @@ func TestWallClockStepMovesNoPartition(t *testing.T) {
 	})
 }
 
-// The boot clock keeps running while the machine is suspended.
+// Only the boot clock shows that the machine was suspended. The fake clock has none, so the test adds
+// it to the ticks.
 func TestLeaseExpiresByTheBootClock(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t")
@@ -80,15 +81,19 @@ func TestLeaseExpiresByTheBootClock(t *testing.T) {
 		msg, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
 		require.NoError(t, msg.Commit())
-		m.group.mu.Lock()
-		defer m.group.mu.Unlock()
-		require.True(t, m.leaseValid())
-		now := m.cluster.clock.Tick()
-		if now.Boot == 0 {
-			t.Skip("this system has no boot clock")
+		deliversAfter := func(suspended time.Duration) bool {
+			m.group.mu.Lock() // keeps out the loop, whose ticks have no boot clock
+			defer m.group.mu.Unlock()
+			now := m.cluster.clock.Tick()
+			now.Boot = time.Hour + now.Mono + suspended
+			m.tick(now)
+			c.dispatcher.mu.Lock()
+			defer c.dispatcher.mu.Unlock()
+			return c.dispatcher.next() != nil
 		}
-		now.Boot += time.Hour
-		m.tick(now)
-		assert.False(t, m.leaseValid())
+		require.True(t, deliversAfter(0))
+		time.Sleep(10 * time.Second) // heartbeats renew the lease, now with a deadline on the boot clock
+		assert.True(t, deliversAfter(10*time.Second), "the lease outlasts a short suspension")
+		assert.False(t, deliversAfter(30*time.Second))
 	})
 }

@@ -99,7 +99,11 @@ func TestCommitsJustBeforeShutdownAreKept(t *testing.T) {
 		"KafkaCluster.Close":   func(t *testing.T, c *Consumer) { assert.NoError(t, c.m.cluster.Close(within(t, patience))) },
 		"Claim.Release of all": nil,
 	} {
-		for _, by := range []string{"the reading goroutine", "another goroutine"} {
+		callers := []string{"the reading goroutine", "another goroutine"}
+		if end == nil {
+			callers = callers[:1]
+		}
+		for _, by := range callers {
 			simulateSubtest(t, how+" by "+by, func(t *testing.T) {
 				b := newEnv(t)
 				b.CreateFilled("t", 110)

@@ -217,15 +217,27 @@ func TestFetchWaitsForMinBytesUpToMaxWait(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 1, nil))
-		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MinBytes: 10_000, MaxWait: 700 * time.Millisecond}, "t")
+		const maxWait, margin = 700 * time.Millisecond, 50 * time.Millisecond
+		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MinBytes: 10_000, MaxWait: maxWait}, "t")
 		k, _ := readAll(t, c)
 		asked := b.asked(kmsg.Fetch, "t")
 		eventually(t, "a long poll", func() bool { return asked() > 2 })
+		nextPoll := func() time.Time {
+			before := asked()
+			eventually(t, "the next long poll", func() bool { return asked() > before })
+			return time.Now()
+		}
+
+		began := nextPoll()
 		b.ProduceNumbered("t", 1, 0, 1)
-		eventually(t, "a single small message, after MaxWait", func() bool { return k.count() == 1 })
+		eventually(t, "a single small message", func() bool { return k.count() == 1 })
+		assert.InDelta(t, maxWait, time.Since(began), float64(margin), "less than MinBytes waits for MaxWait")
+
+		began = nextPoll()
 		_, err := b.Fill("t", 0, 20, 1000)
 		require.NoError(t, err)
 		eventually(t, "the messages that exceed MinBytes", func() bool { return k.count() == 21 })
+		assert.Less(t, time.Since(began), margin, "more than MinBytes does not wait")
 	})
 }
 

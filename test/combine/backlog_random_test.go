@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/consume/budget"
@@ -196,7 +197,7 @@ func (p backlogPlan) run(t *testing.T, c *backlogFixture) {
 	usual, transfer := p.durations(c.stored)
 	began := time.Now()
 	a := c.join("a")
-	within(time.Minute, func() bool { return len(a.c.Stats().Partitions) == p.Partitions+p.Spare })
+	require.True(t, within(time.Minute, func() bool { return len(a.c.Stats().Partitions) == p.Partitions+p.Spare }), "a must get all partitions")
 
 	// A message of a caught-up partition waits only for the calls ahead of it, and not for the backlog.
 	time.Sleep(usual / 20)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/kafka-marshal/marshal"
@@ -375,12 +376,12 @@ func TestAWorkerWithFullMemoryStartsNewlyAssignedPartitions(t *testing.T) {
 		c.way, c.co, c.ro.Concurrency = runByPartition, smallMemory, 300
 		c.setCallTime(10 * time.Second)
 		a, b := c.join("a"), c.join("b")
-		within(time.Minute, func() bool { return len(b.c.Stats().Partitions) == partitions/2 })
+		require.True(t, within(time.Minute, func() bool { return len(b.c.Stats().Partitions) == partitions/2 }), "b must get half of the partitions")
 		time.Sleep(15 * time.Second)
 		handed := b.c.Stats().Partitions
 		stoppedAt := time.Now()
 		b.stop()
-		within(time.Minute, func() bool { return len(a.c.Stats().Partitions) == partitions })
+		require.True(t, within(time.Minute, func() bool { return len(a.c.Stats().Partitions) == partitions }), "a must get all partitions")
 		began := time.Now()
 		within(time.Minute, func() bool {
 			c.statsMu.Lock()

@@ -102,7 +102,7 @@ func newPlan(seed uint64) plan {
 	p.chooseWrites(rand.New(rand.NewPCG(seed, 1)))
 	p.chooseDistance(rand.New(rand.NewPCG(seed, 9)))
 	p.choosePostponements(rand.New(rand.NewPCG(seed, 2)))
-	p.choosePropagationEvents(rand.New(rand.NewPCG(seed, 7)))
+	p.choosePropagationEvents(rand.New(rand.NewPCG(seed, 3)))
 	return p
 }
 

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/require"
+
 	"github.com/kafka-marshal/marshal"
 )
 
@@ -208,13 +210,13 @@ func TestExactlyOnceAcceptsAStoredOffsetWhenNoOutputIsAtRisk(t *testing.T) {
 		"first start": func(*storedOffsetFixture) {},
 		"clean stop": func(o *storedOffsetFixture) {
 			a := o.start("a", o.handle)
-			within(time.Minute, func() bool { return o.stored.Load() > 50 })
+			require.True(o.t, within(time.Minute, func() bool { return o.stored.Load() > 50 }), "a must store an offset")
 			a.stop()
 		},
 		"clean stop with KeepPartitions": func(o *storedOffsetFixture) {
 			o.ro.KeepPartitions = true
 			a := o.start("a", o.handle)
-			within(time.Minute, func() bool { return o.stored.Load() > 50 })
+			require.True(o.t, within(time.Minute, func() bool { return o.stored.Load() > 50 }), "a must store an offset")
 			a.stop()
 		},
 		"crash without ExactlyOnce": func(o *storedOffsetFixture) {

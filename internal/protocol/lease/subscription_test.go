@@ -55,10 +55,8 @@ func TestSubscriptionsWithAHashCollisionStaySeparate(t *testing.T) {
 	other := []Interest{{Topics: []TopicInterest{{"u", 4, 0}}}}
 	s.w.subscriptions[hashInterests(other)] = &subscription{first, 1}
 	s.write("a", subscribe("client", TopicInterest{"u", 4, 0}))
-	got := s.w.Instance(id("a")).Interests
-	if hashInterests(got) == hashInterests(other) {
-		assert.Equal(t, "u", got[0].Topics[0].Topic)
-	}
+	require.Len(t, s.w.subscriptions, 1, "the hashes must collide")
+	assert.Equal(t, other, s.w.Instance(id("a")).Interests)
 	s.leave("a")
 	assert.Equal(t, 1, s.w.subscriptions[hashInterests(other)].times, "the other subscription's reference count must be unchanged")
 }

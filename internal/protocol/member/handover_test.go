@@ -618,7 +618,8 @@ func TestLeaveNamesOneTopicIDAndOmitsOffsetsOfTheOther(t *testing.T) {
 		s.pass(5 * time.Second)
 		for i, want := range []lease.Progress{{TopicID: old, Next: 100}, {TopicID: fresh, Next: 5}, {TopicID: fresh, Next: 6}, {TopicID: old, Next: 100}} {
 			got, _ := p.log.World().Progress("t", int32(i))
-			assert.True(t, got.TopicID == want.TopicID && got.Next <= 200 && (want.TopicID == old || got.Next == want.Next), "%d: %+v", i, got)
+			assert.Equal(t, want.TopicID, got.TopicID, "partition %d", i)
+			assert.Equal(t, want.Next, got.Next, "partition %d", i)
 		}
 	}
 }

@@ -155,10 +155,13 @@ func TestHeartbeatStatesTheLastOffsetItsAuthorApplied(t *testing.T) {
 	s := newScript(t)
 	p := s.process("p", Config{}, want())
 	s.pass(5 * time.Second)
-	h := p.written[len(p.written)-1].Heartbeat
 	at, hash := p.log.Position()
-	assert.Equal(t, at-1, h.P, "the heartbeat itself is not counted")
-	_ = hash
+	require.NotZero(t, hash)
+	n := len(p.written)
+	s.until(5*time.Second, "the next heartbeat", func() bool { return len(p.written) > n })
+	h := p.written[n].Heartbeat
+	assert.Equal(t, at, h.P)
+	assert.Equal(t, hash, h.Hash)
 }
 
 func TestHeartbeatIsSplitByTopicIDAndBySize(t *testing.T) {

@@ -80,9 +80,17 @@ func TestClientInUseIsNotReportedForCrashedInstances(t *testing.T) {
 	a.crashed = true
 	b.crashed = true
 	p := s.process("p", Config{Client: "c"}, wantFastReclaim(partitionsOfT(1)))
-	s.until(20*time.Second, "both to be evicted, and p to claim the partition", func() bool { return p.numRunning() == 1 })
+	s.until(20*time.Second, "p to claim the partition", func() bool { return p.numRunning() == 1 })
+	present := func(q *proc) bool {
+		i := p.log.World().Instance(q.id)
+		return i != nil && i.Status != lease.Ended
+	}
+	require.True(t, present(a) && present(b))
+	s.until(20*time.Second, "both to be evicted", func() bool { return !present(a) && !present(b) })
 	assert.False(t, p.has(ClientInUse))
-	for _, r := range p.recordsOf(lease.KindEvict) {
+	evictions := p.recordsOf(lease.KindEvict)
+	require.NotEmpty(t, evictions)
+	for _, r := range evictions {
 		assert.False(t, r.Evict.Takeover)
 	}
 

@@ -270,9 +270,7 @@ func TestRefusedJoinIsNotRetriedInALoop(t *testing.T) {
 	}
 	p.want(want(i))
 	s.pass(time.Minute)
-	if p.log.World().Instance(p.id).Interests != nil {
-		t.Skip("the Join is within the limits of the world state")
-	}
+	require.Zero(t, len(p.log.World().Instance(p.id).Interests), "the world state must refuse the Join")
 	assert.Len(t, p.recordsOf(lease.KindJoin), 2)
 	assert.True(t, p.has(JoinRefused))
 	p.want(want(partitionsOfT(1)))

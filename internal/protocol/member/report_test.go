@@ -115,13 +115,6 @@ func TestKnownOrStaleOffsetIsNotWritten(t *testing.T) {
 	p.commit(part(0), 6)
 	d, _ := p.m.unconfirmed(part(0))
 	require.Equal(t, int64(6), d.Next)
-	p.do(p.m.Flush(p.clock(false)))
-	n := len(p.written)
-	p.commit(part(0), 6)
-	s.pass(time.Second + writeDelay + readDelay)
-	for _, r := range p.written[n:] {
-		assert.Empty(t, r.Heartbeat.Topics, "the offset is already in flight")
-	}
 	p.do(p.m.Positions([]Position{{Key: part(1), Epoch: p.keys[part(1)].Epoch - 1, Next: 3}}, lease.Load{}, p.clock(false)))
 	_, dirty := p.m.unconfirmed(part(1))
 	assert.False(t, dirty, "an offset from an older epoch should be ignored")

@@ -103,22 +103,31 @@ func TestOutputsSurviveBundlingUnpackingAndTheReuseOfMemory(t *testing.T) {
 }
 
 func TestOutputBundleCountsAllItsMemory(t *testing.T) {
-	in := newTestInput(t)
-	for range bundleAfter + 1 {
-		in.add("out", 1)
+	for name, c := range map[string]struct{ size, messages, bundles int }{
+		"the bundle is larger than its message": {1, 1, 1},
+		"its messages are larger when unpacked": {100, bundleMessages, 1},
+		"six large messages fit in a bundle":    {1200, 20, 4},
+	} {
+		t.Run(name, func(t *testing.T) {
+			in := newTestInput(t)
+			in.add("out", slices.Repeat([]uint64{1}, bundleAfter)...)
+			before := in.Bytes()
+			for range c.messages {
+				e := NewEntry()
+				e.Add(&Output{Topic: "out", Value: make([]byte, c.size)})
+				e.Input = &in.Input
+				in.queue.Add(e, 1, 0)
+			}
+			counted, taken := in.Bytes()-before, in.take()
+			require.Len(t, taken, bundleAfter+c.bundles)
+			require.GreaterOrEqual(t, counted, c.bundles*int(unsafe.Sizeof(bundle{})+unsafe.Sizeof(openBundle{})))
+			unpacked := 0
+			for _, e := range in.queue.Unpack(taken)[bundleAfter:] {
+				unpacked += e.Size()
+			}
+			require.GreaterOrEqual(t, counted, unpacked)
+		})
 	}
-	require.Greater(t, in.Bytes(), int(unsafe.Sizeof(bundle{})))
-
-	const size, messages = 1200, 20
-	before := in.Bytes()
-	for range messages {
-		e := NewEntry()
-		e.Add(&Output{Topic: "out", Value: make([]byte, size)})
-		e.Input = &in.Input
-		in.queue.Add(e, 1, 0)
-	}
-	require.GreaterOrEqual(t, in.Bytes()-before, size*messages)
-	require.Len(t, in.take(), bundleAfter+4, "six messages fit in a bundle")
 }
 
 func TestReplaysDeadLettersAndLargeOutputsAreNotBundled(t *testing.T) {

@@ -29,7 +29,12 @@ func Simulate(t *testing.T, test func(*testing.T)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		networks.Store(t, &Network{listeners: map[string]*memoryListener{}, redirects: map[string]string{}})
-		t.Cleanup(func() { networks.Delete(t) })
+		t.Cleanup(func() {
+			networks.Delete(t)
+			if t.Skipped() {
+				t.Error("go test reports a skip inside a simulated test as a pass; skip before the simulation starts")
+			}
+		})
 		test(t)
 	})
 }

@@ -281,6 +281,11 @@ func (c *Consumer) publishTopicClaims() {
 // carries nothing without ClaimEntireTopic. Every value in a map is true, and a new map replaces one
 // that was not received.
 //
+// This is not a leader election. A worker that is cut off from Kafka keeps listing its topic, even after
+// another worker has taken it. Only its delivery stops, which [Marshaler.Healthy] reports as
+// [ErrSuspended], and the event [HandOutSuspended] announces. To keep such a worker from writing to
+// your store, use the fencing token of [Message.Token].
+//
 // Every call returns the same channel, which is closed when the consumer has terminated. The last
 // map is empty after Terminate(true) or Close, and lists the kept topics after Terminate(false).
 //
@@ -293,6 +298,9 @@ func (c *Consumer) TopicClaims() <-chan map[string]bool {
 
 // GetCurrentTopicClaims returns the latest map of [Consumer.TopicClaims], even after Terminate. It
 // does not block. It returns an error without ClaimEntireTopic.
+//
+// This is not a leader election. A worker that is cut off from Kafka keeps listing a topic that another
+// worker has taken. [Marshaler.Healthy] then reports [ErrSuspended]. To fence writes, use [Message.Token].
 //
 // This name is kept from the original Marshal. It is still the way to get the set of claimed topics.
 func (c *Consumer) GetCurrentTopicClaims() (map[string]bool, error) {

@@ -157,7 +157,7 @@ func (g *memberGroup) Update(f func(*lease.World, *extension.State, bool) []leas
 
 func (g *memberGroup) LeaseValid() bool { return (*Marshaler)(g).leaseValid() }
 
-// publishDirectives writes directives for the extension state. The caller holds g.mu.
+// publishDirectives writes directives for the extension state. The caller holds the group's lock.
 func (m *Marshaler) publishDirectives(directives ...lease.Directive) {
 	for _, d := range directives {
 		if m.member != nil {

@@ -157,6 +157,9 @@ func (s settings) isolation(level sarama.IsolationLevel) sarama.IsolationLevel {
 }
 
 // StartOffset selects where a partition starts if the group has no committed offset for it.
+//
+// It is not a Kafka offset. A positive value is a time in Unix milliseconds, so 20 means a time in 1970.
+// To start at an offset, run "marshal seek".
 type StartOffset int64
 
 const (
@@ -167,6 +170,10 @@ const (
 	// starts at offset 0, so that its first records are not skipped. But if a topic is first
 	// created while the whole group is stopped, the records that it has at the next start are
 	// skipped, unless the group has read another match of its TopicPattern.
+	//
+	// The end is looked up after the partition is claimed, which can be after NewConsumer has returned
+	// and the readiness probe has passed. Records sent until then are skipped. StartAt(time.Now()) gets
+	// every record that is sent from now on, if the producers' clocks are not behind.
 	StartLatest StartOffset = -1
 )
 
@@ -237,7 +244,9 @@ type ConsumerOptions struct {
 	//
 	// Defaults to 1.
 	Weight int
-	// StartOffset is where a partition without a committed offset starts.
+	// StartOffset is where a partition without a committed offset starts: StartEarliest, StartLatest or
+	// StartAt(time). It is not a Kafka offset, so 20 means a time in 1970. To start at an offset, run
+	// "marshal seek".
 	//
 	// Defaults to StartEarliest.
 	StartOffset StartOffset

@@ -77,8 +77,8 @@ type RunOptions struct {
 	// Defaults to 0, no limit.
 	Timeout time.Duration
 	// MaxAttempts is the number of failed attempts after which a message is a dead letter. The count
-	// restarts with each claim. With the default backoff, 5 attempts take about 3 s, 12 take 2 minutes and
-	// 25 take 6 minutes. A partial outage that lasts longer makes dead letters of good messages, so prefer
+	// restarts with each claim. With the default backoff, 5 attempts take 1.5 to 3 s, 12 take about 2 minutes
+	// and 25 about 6 minutes. A partial outage that lasts longer makes dead letters of good messages, so prefer
 	// to return [Permanent] for bad ones. If you set it, set MaxOutage too. Defaults to 0, which retries forever.
 	MaxAttempts int
 	// RetryBackoffMin and RetryBackoffMax bound the delay before a retry after the handler has failed.

@@ -47,7 +47,7 @@ func liveContents() []content {
 func manyCalls(n int) content {
 	return content{
 		Name: fmt.Sprint("calls_", n), Partitions: 8, N: 400 * int64(n), Workers: n, Delay: 10 * time.Millisecond,
-		Modes: []string{"marshal-run", untrackedMode}, optional: true,
+		Modes: []string{"marshal-run", untrackedMode}, onlyNamed: true,
 	}
 }
 

@@ -17,7 +17,8 @@ type content struct {
 	N       int64  // messages
 	Modes   []string
 
-	optional bool // a quick run leaves it out unless it is named
+	optional  bool // a quick run leaves it out unless it is named
+	onlyNamed bool // every run leaves it out unless it is named
 
 	// For the topics that concurrent handlers read.
 	Keys    int           // distinct keys; 0 gives each record its own
@@ -165,7 +166,7 @@ func (c content) section() string {
 func (c content) wanted() bool {
 	names := strings.Split(*topics, ",")
 	implied := *topics == "" || c.section() != "" && slices.Contains(names, c.section())
-	return slices.Contains(names, c.Name) || implied && !(*quick && c.optional)
+	return slices.Contains(names, c.Name) || implied && !c.onlyNamed && !(*quick && c.optional)
 }
 
 // checkSelection rejects a name in -topics that selects nothing.

@@ -173,7 +173,9 @@ const (
 	//
 	// The end is looked up after the partition is claimed, which can be after NewConsumer has returned
 	// and the readiness probe has passed. Records sent until then are skipped. StartAt(time.Now()) gets
-	// every record that is sent from now on, if the producers' clocks are not behind.
+	// every record that is sent from now on, if the producers' clocks are not behind. But each restart
+	// moves that time, so it skips records in partitions that were added while the group was stopped.
+	// A fixed time avoids that.
 	StartLatest StartOffset = -1
 )
 

@@ -25,13 +25,20 @@ func realBrokers(t testing.TB) []string {
 	return strings.Split(b, ",")
 }
 
-// scratchTopic creates a topic that is deleted at the end of the test.
+// scratchTopic creates a topic that is deleted at the end of the test. It waits until the leaders know of
+// the topic, which can be after another broker has listed it.
 func scratchTopic(t testing.TB, c *Client, partitions int32) Topic {
 	t.Helper()
 	name := "scratch-" + rand.Text()
 	topic, _, err := c.EnsureTopic(within(t, 20*time.Second), TopicSpec{Name: name, Partitions: partitions, Retention: time.Hour, MayCreate: true}, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { deleteTopic(t, c, name) })
+	ctx := within(t, 20*time.Second)
+	for p := range partitions {
+		require.Eventually(t, func() bool {
+			return c.Offsets(ctx, []OffsetQuery{{Topic: name, Partition: p, At: sarama.OffsetNewest}})[0].Err == nil
+		}, 20*time.Second, 10*time.Millisecond, "partition %d has no working leader", p)
+	}
 	return topic
 }
 

@@ -159,7 +159,7 @@ func (s settings) isolation(level sarama.IsolationLevel) sarama.IsolationLevel {
 // StartOffset selects where a partition starts if the group has no committed offset for it.
 //
 // It is not a Kafka offset. A positive value is a time in Unix milliseconds, so 20 means a time in 1970.
-// To start at an offset, run "marshal seek".
+// To start at an offset, run "marshal seek", with -force if the group has never used the topic.
 type StartOffset int64
 
 const (
@@ -248,7 +248,7 @@ type ConsumerOptions struct {
 	Weight int
 	// StartOffset is where a partition without a committed offset starts: StartEarliest, StartLatest or
 	// StartAt(time). It is not a Kafka offset, so 20 means a time in 1970. To start at an offset, run
-	// "marshal seek".
+	// "marshal seek", with -force if the group has never used the topic.
 	//
 	// Defaults to StartEarliest.
 	StartOffset StartOffset

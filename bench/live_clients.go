@@ -122,6 +122,7 @@ func liveRun(ctx context.Context, c content, handle handleFunc) error {
 }
 
 // liveFranz marks records only if it has a pool, where autocommit would commit unhandled ones.
+// In untrackedMode it never does.
 func liveFranz(ctx context.Context, c content, handle handleFunc) error {
 	options := []kgo.Opt{
 		kgo.SeedBrokers(addresses()...), kgo.ConsumeTopics(*topic), kgo.ConsumerGroup(group), kgo.AutoCommitInterval(time.Second),

@@ -2,8 +2,6 @@ package test
 
 import (
 	"context"
-	"slices"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,122 +9,18 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
 // These tests cover elections under an owner that has read no record, so that no record batch has told
 // it a leader epoch. integration/truncation_test.go has the same cases on real brokers.
-
-// electionEnv is a cluster of three brokers whose topic t has one partition of 100 messages, all of epoch 0. It
-// checks the last epoch of a fetch as Kafka does, and redirects a client that states its rack to a follower.
-//
-// The embedded broker cannot truncate a log. The offsets above a truncation therefore stand for new messages.
-type electionEnv struct {
-	*testEnv
-	logger marshal.Option
-	logs   *testenv.Logs
-
-	mu             sync.Mutex
-	leader         int32 // -1 while there is none
-	epoch          int32
-	firstEpochEnd  int64 // where the leader's records of epoch 0 end
-	rewound        bool  // a fetch has gone back below 100, so the old batches now stand for those of the new epoch
-	followerEpochs []int32
-}
-
-func newElectionEnv(t *testing.T) *electionEnv {
-	e := &electionEnv{testEnv: newEnvWith(t, testutil.WithBrokers(3))}
-	logger, logs := testenv.CaptureLogs(t)
-	e.logger, e.logs = marshal.WithLogger(logger), logs
-	e.CreateFilled("t", 100)
-	k := e.Kfake()
-	e.leader = k.LeaderFor("t", 0)
-	k.SetFollowers("t", 0, []int32{0, 1, 2})
-	id := k.TopicInfo("t").TopicID
-	k.ControlKey(int16(kmsg.Fetch), func(r kmsg.Request) (kmsg.Response, error, bool) {
-		k.KeepControl()
-		req := r.(*kmsg.FetchRequest)
-		if len(req.Topics) != 1 || req.Topics[0].TopicID != id {
-			return nil, nil, false
-		}
-		part, handled := e.respond(k.CurrentNode(), req.Rack, req.Topics[0].Partitions[0])
-		resp := req.ResponseKind().(*kmsg.FetchResponse)
-		resp.Topics = []kmsg.FetchResponseTopic{{TopicID: id, Partitions: []kmsg.FetchResponseTopicPartition{part}}}
-		return resp, nil, handled
-	})
-	e.OnResponse(e.correct)
-	return e
-}
-
-// correct makes the other responses about t agree with the fetches.
-func (e *electionEnv) correct(r kmsg.Response) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	switch resp := r.(type) {
-	case *kmsg.MetadataResponse:
-		for _, topic := range resp.Topics {
-			if e.leader < 0 && topic.Topic != nil && *topic.Topic == "t" {
-				p := &topic.Partitions[0]
-				p.Leader, p.LeaderEpoch, p.ErrorCode = -1, e.epoch+1, kerr.LeaderNotAvailable.Code
-			}
-		}
-	case *kmsg.OffsetForLeaderEpochResponse:
-		for _, topic := range resp.Topics {
-			if p := &topic.Partitions[0]; topic.Topic == "t" && p.ErrorCode == 0 {
-				p.LeaderEpoch, p.EndOffset = 0, e.firstEpochEnd
-			}
-		}
-	}
-}
-
-// respond returns a broker's response to a fetch, or false if the embedded broker's own is right.
-func (e *electionEnv) respond(broker int32, rack string, asked kmsg.FetchRequestTopicPartition) (kmsg.FetchResponseTopicPartition, bool) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	p, last := kmsg.NewFetchResponseTopicPartition(), asked.LastFetchedEpoch
-	p.HighWatermark, p.LastStableOffset = asked.FetchOffset, asked.FetchOffset
-	e.rewound = e.rewound || e.epoch > 0 && asked.FetchOffset < 100
-	switch {
-	case e.leader < 0:
-		p.ErrorCode = kerr.NotLeaderForPartition.Code
-	case asked.CurrentLeaderEpoch != e.epoch:
-		return p, false
-	case broker != e.leader:
-		e.followerEpochs = append(e.followerEpochs, last)
-		return p, false
-	case rack != "": // Kafka redirects before it checks the epoch
-		p.PreferredReadReplica = (e.leader + 1) % 3
-	case last == 0 && e.epoch > 0 && asked.FetchOffset > e.firstEpochEnd && !e.rewound,
-		last > 0 && last < e.epoch: // the epochs in between have no records
-		p.DivergingEpoch.Epoch, p.DivergingEpoch.EndOffset = 0, e.firstEpochEnd
-	default:
-		return p, false
-	}
-	return p, true
-}
-
-// loseLeader leaves the partition without a leader until the next election.
-func (e *electionEnv) loseLeader() {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.leader = -1
-}
-
-// elect makes the next broker the leader. It has the records of epoch 0 below end.
-func (e *electionEnv) elect(end int64) {
-	next := (e.Kfake().LeaderFor("t", 0) + 1) % 3
-	e.mu.Lock()
-	e.leader, e.epoch, e.firstEpochEnd = next, e.epoch+1, end
-	e.mu.Unlock()
-	require.NoError(e.t, e.Kfake().MoveTopicPartition("t", 0, next))
-}
 
 // electionWorker is a member whose consumer commits every message of t.
 type electionWorker struct {
@@ -135,20 +29,29 @@ type electionWorker struct {
 	read     *collector
 }
 
+// worker starts a worker that reads with Run if o has ExactlyOnce, and otherwise with Messages.
 func (e *electionEnv) worker(client, rack string, o marshal.ConsumerOptions) electionWorker {
+	return e.workerWith(client, rack, o, o.ExactlyOnce, func(context.Context, *marshal.Message) error { return nil })
+}
+
+// workerWith starts a worker that commits each message for which handle returns nil.
+func (e *electionEnv) workerWith(client, rack string, o marshal.ConsumerOptions, useRun bool, handle func(context.Context, *marshal.Message) error) electionWorker {
 	config := e.Config(client)
 	config.RackID = rack
 	m := e.marshaler(client, marshal.WithSaramaConfig(config), e.logger)
 	c := e.consumer(m, o, "t")
-	if !o.ExactlyOnce {
-		return electionWorker{m, c, collect(e.t, c)}
+	if !useRun {
+		return electionWorker{m, c, collectBut(e.t, c, func(msg *marshal.Message) bool { return handle(msg.Context(), msg) != nil })}
 	}
 	read := &collector{seen: map[string][]int64{}, tokens: map[string][]int64{}}
 	ctx, cancel := context.WithCancel(context.Background())
 	read.cancel = cancel
 	read.wg.Go(func() {
 		// Run ends with an error if the test terminates its member.
-		_ = c.Run(ctx, func(_ context.Context, msg *marshal.Message) error { read.take(msg, false); return nil }, marshal.RunOptions{Concurrency: 1})
+		_ = c.Run(ctx, func(ctx context.Context, msg *marshal.Message) error {
+			read.take(msg, false)
+			return handle(ctx, msg)
+		}, marshal.RunOptions{Concurrency: 4})
 	})
 	e.t.Cleanup(read.stop)
 	return electionWorker{m, c, read}
@@ -163,7 +66,11 @@ func (e *electionEnv) caughtUp(o marshal.ConsumerOptions) electionWorker {
 
 // replace hands the partition over from w to a new worker.
 func (e *electionEnv) replace(w electionWorker, client, rack string, o marshal.ConsumerOptions) electionWorker {
-	next := e.worker(client, rack, o)
+	return e.handOver(w, e.worker(client, rack, o))
+}
+
+// handOver stops w once next can be handed the partition, and returns next.
+func (e *electionEnv) handOver(w, next electionWorker) electionWorker {
 	waitForBalance(e.t, 1, w.Marshaler, next.Marshaler)
 	time.Sleep(testTTL / 4) // a member gets a handover only after its first heartbeat
 	w.Terminate()
@@ -176,9 +83,15 @@ func (e *electionEnv) replace(w electionWorker, client, rack string, o marshal.C
 func (e *electionEnv) requireRewind(w electionWorker) {
 	e.t.Helper()
 	e.elect(60)
-	e.ProduceNumbered("t", 1, 100, 30)
+	e.produce(0, 70)
+	e.requireRewound(w)
+}
+
+// requireRewound is the second half of requireRewind.
+func (e *electionEnv) requireRewound(w electionWorker) {
+	e.t.Helper()
 	e.WaitCommitted("t", 0, 130)
-	require.Equal(e.t, upTo(130)[60:], w.read.offsets("t", 0))
+	require.ElementsMatch(e.t, upTo(130)[60:], w.read.offsets("t", 0))
 	assert.True(e.t, e.logs.WaitFor("warning", "(truncated to 60 by a leader election); rewinding to 60"))
 }
 
@@ -265,6 +178,23 @@ func TestExactlyOnceRewindsAfterAHandoverWithoutALeader(t *testing.T) {
 	})
 }
 
+// The successor commits the offset to Kafka in place of the previous owner, although the partition cannot start.
+func TestOffsetOfAHandoverIsCommittedWithItsLeaderEpoch(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		e := newElectionEnv(t)
+		o := marshal.ConsumerOptions{ExactlyOnce: true}
+		first := e.caughtUp(o)
+		e.loseLeader()
+		next := e.worker("next", "", o)
+		time.Sleep(10 * time.Second)
+		e.Faults().Add(testutil.Fault{Client: "first", Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Cut})
+		e.lagKafkasCopy()
+		e.handOver(first, next)
+		e.WaitCommitted("t", 0, 100)
+		assert.EqualValues(t, 1, e.stored().Reached)
+	})
+}
+
 func TestFailOutOfRangeStopsANewOwnerAfterAnUncleanElection(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		e := newElectionEnv(t)
@@ -272,7 +202,7 @@ func TestFailOutOfRangeStopsANewOwnerAfterAnUncleanElection(t *testing.T) {
 		w := e.replace(e.caughtUp(o), "next", "", o)
 		time.Sleep(2 * time.Second)
 		e.elect(60)
-		e.ProduceNumbered("t", 1, 100, 30)
+		e.produce(0, 70)
 		eventually(t, "the error", func() bool { return w.consumer.Healthy() != nil })
 		assert.ErrorIs(t, w.consumer.Healthy(), marshal.ErrOffsetOutOfRange)
 		assert.Zero(t, w.read.count())
@@ -295,52 +225,178 @@ func TestCleanElectionsNeitherRewindNorDelayAQuietPartition(t *testing.T) {
 				e.elect(100)
 			}
 			elected := time.Now()
-			e.ProduceNumbered("t", 1, 100, 1)
+			e.produce(0, 1)
 			eventually(t, "the new message", func() bool { return w.read.count() > 0 })
 			assert.Less(t, time.Since(elected), o.RetryBackoffMin)
 			assert.Equal(t, []int64{100}, w.read.offsets("t", 0))
 			assert.Zero(t, e.logs.Count("warning", ""))
-
-			e.mu.Lock()
-			defer e.mu.Unlock()
-			assert.Equal(t, rack != "", len(e.followerEpochs) > 0, "whether the follower was used")
-			assert.False(t, slices.ContainsFunc(e.followerEpochs, func(epoch int32) bool { return 0 <= epoch && epoch < e.epoch }),
-				"a follower must not get an epoch without records")
+			assert.Equal(t, rack != "", e.counts().byFollower > 0, "whether the follower was used")
+			assert.Zero(t, e.counts().followerErrors, "a follower must not get an epoch without records")
 		})
 	}
 }
 
-func TestHandoverDeliversWhileTheReadOfTheLeaderEpochHangs(t *testing.T) {
+func TestHandoverAndFlushReadNoOffsetFromKafka(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		e := newElectionEnv(t)
 		first := e.caughtUp(marshal.ConsumerOptions{})
 		e.loseLeader()
-		e.Faults().Add(testutil.Fault{Client: "next", Keys: []kmsg.Key{kmsg.OffsetFetch}, Do: testutil.Freeze})
+		reads := e.Faults().Add(testutil.Fault{Client: "next", Keys: []kmsg.Key{kmsg.OffsetFetch}, Do: testutil.Freeze})
+		defer reads.Remove()
 		w := e.replace(first, "next", "", marshal.ConsumerOptions{})
-		time.Sleep(2 * time.Second)
-		e.elect(100)
+		require.NoError(t, w.consumer.Flush(within(t, time.Second)))
+		assert.EqualValues(t, 1, e.stored().Reached)
+
+		e.electCleanly()
 		elected := time.Now()
-		e.ProduceNumbered("t", 1, 100, 1)
+		e.produce(0, 1)
 		eventually(t, "the new message", func() bool { return w.read.count() == 1 })
 		assert.Less(t, time.Since(elected), time.Second)
-
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		closing := time.Now()
-		assert.ErrorIs(t, w.consumer.Close(ctx), context.DeadlineExceeded)
-		assert.Equal(t, time.Second, time.Since(closing))
-		e.Faults().Clear()
 	})
 }
 
-func TestFlushNamesTheCauseIfTheLeaderEpochCannotBeRead(t *testing.T) {
+// lagKafkasCopy commits 90 to Kafka in place of the group's last commit, as if its owner had crashed before that.
+func (e *electionEnv) lagKafkasCopy() {
+	stored := []kafka.Committed{e.stored()}
+	stored[0].Offset = 90
+	require.NoError(e.t, e.Client().CommitOffsets(within(e.t, patience), testGroup, stored))
+	require.NoError(e.t, stored[0].Err)
+}
+
+// snapshot makes a member write a snapshot, from which later workers start.
+func (e *electionEnv) snapshot() {
+	e.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Nonce: 1, WantsBase: true}}))
+}
+
+// inEachReading runs a test for each way of reading, with partitions and with whole topics. start starts a worker.
+func inEachReading(t *testing.T, test func(e *electionEnv, start func(client string) electionWorker)) {
+	for _, reading := range []string{"Messages", "Run", "ExactlyOnce"} {
+		t.Run(reading, func(t *testing.T) {
+			testenv.InBothClaimModes(t, func(t *testing.T, whole bool) {
+				e := newElectionEnv(t)
+				o := marshal.ConsumerOptions{ClaimEntireTopic: whole, ExactlyOnce: reading == "ExactlyOnce"}
+				test(e, func(client string) electionWorker {
+					return e.workerWith(client, "", o, reading != "Messages", func(context.Context, *marshal.Message) error { return nil })
+				})
+			})
+		})
+	}
+}
+
+func TestTakeoverRewindsIfKafkasCopyHasAnotherOffset(t *testing.T) {
+	inEachReading(t, func(e *electionEnv, start func(string) electionWorker) {
+		first := start("first")
+		e.WaitCommitted("t", 0, 100)
+		next := start("next")
+		time.Sleep(2 * time.Second)
+		e.crash(first.Marshaler)
+		e.loseLeader()
+		e.lagKafkasCopy()
+		e.requireRewind(next)
+	})
+}
+
+func TestHandoverAfterAnUncleanElectionRewindsAPausedPartition(t *testing.T) {
+	inEachReading(t, func(e *electionEnv, start func(string) electionWorker) {
+		first, admin := start("first"), e.admin()
+		e.WaitCommitted("t", 0, 100)
+		_, err := admin.Pause(within(e.t, patience), testGroup, "t", marshal.AllPartitions, incident)
+		require.NoError(e.t, err)
+		time.Sleep(time.Second) // the last fetch ends
+		e.elect(60)
+		e.produce(0, 70)
+		next := e.handOver(first, start("next"))
+		_, err = admin.Resume(within(e.t, patience), testGroup, "t", marshal.AllPartitions, incident)
+		require.NoError(e.t, err)
+		e.requireRewound(next)
+	})
+}
+
+// The first response comes long after the offset was recorded, and does not move it.
+func TestLeaderEpochOfAnOffsetThatWasSetIsRecordedOnceItIsFetched(t *testing.T) {
+	for name, then := range map[string]func(*electionEnv){
+		"in the coordination topic": (*electionEnv).lagKafkasCopy,
+		"in Kafka's copy": func(e *electionEnv) {
+			e.marshaler("author")
+			e.snapshot()
+			time.Sleep(testTTL)
+		},
+	} {
+		simulateSubtest(t, name, func(t *testing.T) {
+			e := newElectionEnv(t)
+			e.SetOffset("t", 0, 100)
+			e.loseLeader()
+			first := e.worker("first", "", marshal.ConsumerOptions{})
+			time.Sleep(10 * time.Second)
+			e.electCleanly()
+			time.Sleep(10 * time.Second)
+			e.loseLeader()
+			e.crash(first.Marshaler)
+			then(e)
+			e.requireRewind(e.worker("next", "", marshal.ConsumerOptions{}))
+		})
+	}
+}
+
+// A session omits the empty partitions that pass the check of their epoch, and a request with that check states no rack.
+func TestWorkerReturnsToItsRackAfterLeadershipMovesAwayAndBack(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		const busy, empty = 18, 24
+		e := newEmptyElectionEnv(t, busy+empty)
+		w := e.worker("a", "rack", marshal.ConsumerOptions{})
+		produced := 0
+		produceForAWhile := func() {
+			for range 10 {
+				for partition := range int32(busy) {
+					e.produce(partition, 1)
+				}
+				produced += busy
+				time.Sleep(500 * time.Millisecond)
+			}
+			eventually(t, "all messages", func() bool { return w.read.count() == produced })
+		}
+		produceForAWhile()
+		for range 4 {
+			e.electCleanly()
+			produceForAWhile()
+			before := e.counts().byLeader
+			produceForAWhile()
+			require.Equal(t, before, e.counts().byLeader, "records from the leader")
+		}
+	})
+}
+
+func TestFollowerAcceptsAnEmptyPartitionAfterTheGroupRestarts(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		e := newEmptyElectionEnv(t, 1)
+		for _, client := range []string{"first", "next"} {
+			w := e.worker(client, "rack", marshal.ConsumerOptions{})
+			time.Sleep(10 * time.Second)
+			w.Terminate()
+		}
+		assert.EqualValues(t, 1, e.stored().Reached)
+		assert.Zero(t, e.counts().followerErrors)
+		assert.Zero(t, e.logs.Count("warning", ""))
+	})
+}
+
+// The application reads by other means, so the partition's last leader epoch is too old for its offset.
+func TestProgressPastACleanElectionRepeatsNothing(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		e := newElectionEnv(t)
-		first := e.caughtUp(marshal.ConsumerOptions{})
-		e.loseLeader()
-		w := e.replace(first, "next", "", marshal.ConsumerOptions{CommitInterval: time.Minute})
-		loading := e.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.OffsetFetch, kmsg.OffsetCommit}, Err: kerr.CoordinatorLoadInProgress, Count: -1})
-		defer loading.Remove()
-		assert.ErrorContains(t, w.consumer.Flush(within(t, 2*time.Second)), "COORDINATOR_LOAD_IN_PROGRESS")
+		e.caughtUp(marshal.ConsumerOptions{}).Terminate()
+		m := e.marshaler("manual")
+		claim, err := m.Claim(within(t, patience), "t", 0)
+		require.NoError(t, err)
+		e.electCleanly()
+		e.produce(0, 50)
+		require.NoError(t, claim.Progress(within(t, patience), 150))
+		m.Terminate()
+
+		w := e.worker("next", "", marshal.ConsumerOptions{})
+		e.produce(0, 1)
+		e.WaitCommitted("t", 0, 151)
+		assert.Equal(t, []int64{150}, w.read.offsets("t", 0))
+		assert.Zero(t, e.logs.Count("warning", ""))
 	})
 }

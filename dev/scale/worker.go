@@ -82,7 +82,7 @@ func (a *worker) advance(events []lease.Event, now time.Duration) {
 		if c := a.claims[d.Key]; c != nil {
 			var ps []member.Position
 			if d.Key.Partition != lease.WholeTopic {
-				ps = []member.Position{{Key: d.Key, TopicID: topicID, Epoch: d.Epoch, Next: c.next}}
+				ps = []member.Position{{Key: d.Key, TopicID: topicID, Epoch: d.Epoch, Next: c.next, Reached: 1}}
 			}
 			a.perform(a.m.Drained(d.Key, d.Epoch, topicID, ps, clocks(now)))
 		}
@@ -101,7 +101,7 @@ func (a *worker) commitOffsets(n int, now time.Duration) {
 		k := a.keys[a.cursor]
 		c := a.claims[k]
 		c.next += 100
-		ps = append(ps, member.Position{Key: k, TopicID: topicID, Epoch: c.epoch, Next: c.next})
+		ps = append(ps, member.Position{Key: k, TopicID: topicID, Epoch: c.epoch, Next: c.next, Reached: 1})
 	}
 	a.perform(a.m.Positions(ps, lease.Load{InFlight: int64(n)}, clocks(now)))
 	a.perform(a.m.Flush(clocks(now)))

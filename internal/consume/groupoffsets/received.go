@@ -42,6 +42,7 @@ type Received struct {
 // received is the final offset of a partition's previous owner, or that of a Seek.
 type received struct {
 	next    int64
+	reached int32 // see lease.Progress
 	topicID lease.TopicID
 	token   int64 // of that owner, or of the claim after the Seek
 	sought  bool
@@ -85,7 +86,9 @@ func (r *Received) noteHandover(w *lease.World, handover *lease.Event, before []
 
 func (r *Received) note(w *lease.World, final *lease.Event) {
 	progress, _ := w.Progress(final.Key.Topic, final.Key.Partition)
-	r.offsets[final.Key] = received{next: final.Next, topicID: progress.TopicID, token: w.TokenBase() + final.Epoch, sought: final.Kind == lease.Sought}
+	r.offsets[final.Key] = received{
+		next: final.Next, reached: progress.Reached, topicID: progress.TopicID, token: w.TokenBase() + final.Epoch, sought: final.Kind == lease.Sought,
+	}
 	clock.Notify(r.arrived)
 }
 
@@ -170,7 +173,7 @@ func (r *Received) Commit(ctx context.Context) error {
 			err = stored.Err
 		case current[key] == o && len(group.members) == 0 && r.replaces(o, &stored):
 			commits = append(commits, Offset{topicID: o.topicID, Committed: kafka.Committed{
-				Topic: key.Topic, Partition: key.Partition, Offset: o.next, Metadata: r.store.Metadata(o.topicID, o.token),
+				Topic: key.Topic, Partition: key.Partition, Offset: o.next, Reached: o.reached, Metadata: r.store.Metadata(o.topicID, o.token),
 			}})
 		default:
 			r.forget(key, o)

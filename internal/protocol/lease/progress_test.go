@@ -196,3 +196,54 @@ func TestRecordsOfAFormerOwnerChangeNothing(t *testing.T) {
 	s.progress("t/0", 6)
 	assert.Equal(t, b, s.renewed("b"))
 }
+
+func TestLeaderEpochLastsOnlyAsLongAsTheEntryThatBroughtIt(t *testing.T) {
+	entry := func(epoch, next int64, reached ...int32) TopicProgress {
+		p := at("t/0", epoch, next)
+		p.Reached = reached
+		return p
+	}
+	final := func(epoch int64) ReleasedKey {
+		k := releasing("t/0", epoch, 6)
+		k.Reached = []int32{4}
+		return k
+	}
+	for name, test := range map[string]struct {
+		then func(s *script, epoch int64)
+		want int32
+	}{
+		"a heartbeat":               {func(s *script, e int64) { s.heartbeat("a", entry(e, 6, 4)) }, 4},
+		"a Release":                 {func(s *script, e int64) { s.release("a", "b", final(e)) }, 4},
+		"a Leave":                   {func(s *script, e int64) { s.leave("a", final(e)) }, 4},
+		"a Release without offsets": {func(s *script, e int64) { s.release("a", "b", releasing("t/0", e)) }, 3},
+		"an eviction":               {func(s *script, _ int64) { s.evict("b", "a", s.renewed("a")) }, 3},
+		"a skipped entry":           {func(s *script, e int64) { s.heartbeat("a", entry(e, 4, 4)) }, 3},
+		"an entry without one":      {func(s *script, e int64) { s.heartbeat("a", entry(e, 5)) }, 0},
+		"an entry with too many":    {func(s *script, e int64) { s.heartbeat("a", entry(e, 6, 4, 4)) }, 0},
+		"a Seek":                    {func(s *script, _ int64) { s.seek("b", "t/0", "", 5, NoEpoch) }, 0},
+		"a Seek of the whole topic": {func(s *script, _ int64) { s.seek("b", "t", "", 5, NoEpoch) }, 0},
+	} {
+		s := newScript(t)
+		s.join("a", "b")
+		e := s.claim("a", "t/0")
+		s.heartbeat("a", entry(e, 5, 3))
+		test.then(s, e)
+		p, _ := s.w.Clone().Progress("t", 0)
+		assert.Equal(t, test.want, p.Reached, "after %s", name)
+	}
+}
+
+// Older releases skip the leader epoch, and must have the same digest.
+func TestLeaderEpochIsNotInTheDigestOrInSnapshots(t *testing.T) {
+	worldWith := func(reached []int32) *World {
+		s := newScript(t)
+		s.join("a")
+		p := at("t/0", s.claim("a", "t/0"), 5)
+		p.Reached = reached
+		s.heartbeat("a", p)
+		return s.w
+	}
+	with, without := worldWith([]int32{3}), worldWith(nil)
+	assert.Equal(t, without.Digest(), with.Digest())
+	assert.Equal(t, without.AppendBinary(nil), with.AppendBinary(nil))
+}

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"math"
 	"strings"
 	"testing"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 )
 
 var rangesTopic = lease.TopicID{7}
@@ -112,4 +114,26 @@ func TestLeaveForARestartKeepsTheFinishedRanges(t *testing.T) {
 	p.leave(true, time.Minute)
 	s.pass(10 * ms)
 	assert.Equal(t, "a", p.recordedRanges(0))
+}
+
+// The Release of a whole topic cannot be split.
+func TestReleaseOfALargeTopicWithRangesAndLeaderEpochsFitsInARecord(t *testing.T) {
+	const partitions = 10_000
+	s, interest, whole := newScript(t), partitionsOfT(partitions), lease.Key{Topic: "t", Partition: lease.WholeTopic}
+	interest.Whole = true
+	p := s.process("p", Config{}, want(interest))
+	s.pass(3 * time.Second)
+	p.manualDrain = true
+	p.want(want())
+	var ps []Position
+	for i := range int32(partitions) {
+		ps = append(ps, Position{Key: part(i), TopicID: rangesTopic, Next: math.MaxInt64, Reached: math.MaxInt32, Finished: strings.Repeat("a", 200)})
+	}
+	p.do(p.m.Drained(whole, p.keys[whole].Epoch, rangesTopic, ps, p.clock(false)))
+	s.until(time.Second, "released", func() bool { return !p.holds(whole) })
+
+	release := p.recordsOf(lease.KindRelease)[0]
+	assert.Len(t, release.Release.Keys[0].Reached, partitions)
+	assert.NotEmpty(t, release.Release.Keys[0].Finished[partitions-1])
+	assert.Less(t, len(wire.AppendRecord(nil, &release)), wire.MaxRecord)
 }

@@ -275,3 +275,18 @@ func TestOnlyTheFirstPartOfASplitHeartbeatReplacesAQueuedOne(t *testing.T) {
 		})
 	}
 }
+
+func TestOnlyTheFirstLeaderEpochOfAnUnchangedOffsetIsWritten(t *testing.T) {
+	s, p := rangesOwner(t, Config{CommitInterval: 50 * ms}, 1)
+	report := func(reached int32) {
+		p.do(p.m.Positions([]Position{{Key: part(0), Epoch: p.keys[part(0)].Epoch, Next: 5, Reached: reached}}, lease.Load{}, p.clock(false)))
+		s.pass(50 * ms) // the next report comes before the read-back
+	}
+	report(0)
+	report(3)
+	s.pass(time.Second)
+	assert.EqualValues(t, 3, p.progress().Reached)
+	report(4)
+	s.pass(time.Second)
+	assert.EqualValues(t, 3, p.progress().Reached)
+}

@@ -1,0 +1,398 @@
+package test
+
+import (
+	"cmp"
+	"context"
+	"flag"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
+)
+
+var (
+	electionSeeds = flag.Uint64("election-seeds", 0, "the number of seeds for TestRandomElections")
+	firstElection = flag.Uint64("election-first", 1, "the first seed for TestRandomElections")
+)
+
+// excuse is one of the cases in which docs/offsets.md says that a truncation goes unnoticed.
+type excuse string
+
+const (
+	notFetched   excuse = "an offset that was set and not fetched"
+	fromSnapshot excuse = "a takeover by a worker that started from a later snapshot"
+)
+
+// TestRandomElections plays random sequences of traffic, elections and changes of owner. Every message that is
+// in the log at the end must have been handled, and clean elections alone must rewind nothing.
+func TestRandomElections(t *testing.T) {
+	seeds, excused := cmp.Or(*electionSeeds, rounds.Count(200, 8)), map[excuse]int{}
+	for i := range seeds {
+		simulateSubtest(t, fmt.Sprint(*firstElection+i), func(t *testing.T) {
+			s := newElectionScript(t, *firstElection+i)
+			s.play()
+			for why := range s.check() {
+				excused[why]++
+			}
+		})
+	}
+	t.Logf("excused runs of %d: %v", seeds, excused)
+}
+
+// electionScript is one run of TestRandomElections. Only handle is safe for concurrent use.
+type electionScript struct {
+	*electionEnv
+	random  *rand.Rand
+	options marshal.ConsumerOptions
+	useRun  bool
+	rack    string
+	unclean bool // elections may truncate
+
+	workers    []scriptedWorker // the oldest first
+	started    int
+	paused     bool
+	leaderless bool
+	episodes   []*episode
+
+	handling sync.Mutex
+	handled  map[int]bool  // by the message's number
+	blocked  chan struct{} // while it is open, one key's messages are not handled; nil if they are
+}
+
+type scriptedWorker struct {
+	electionWorker
+	base int // the index among the group's records of the last snapshot before its start, or -1
+}
+
+// episode is the time until the group is next left to catch up. It holds what may excuse a skip in that time.
+type episode struct {
+	firstMessage int
+	truncations  int             // servedCounts.truncations at its start
+	truncatedTo  map[int32]int64 // by partition, the highest end that an election has left
+	crashedAt    map[int32]groupOffset
+	excuses      []skipExcuse
+}
+
+// groupOffset is a partition's offset in the coordination topic, and the index of the record that has it.
+type groupOffset struct {
+	next   int64
+	record int
+}
+
+// skipExcuse excuses the messages of a partition below an offset.
+type skipExcuse struct {
+	why       excuse
+	partition int32
+	below     int64
+}
+
+func newElectionScript(t *testing.T, seed uint64) *electionScript {
+	r := rand.New(rand.NewPCG(seed, 0))
+	partitions := []int32{1, 1, 2, 3, 12}[r.IntN(5)] // ten or more get a fetch session
+	s := &electionScript{
+		electionEnv: newEmptyElectionEnv(t, partitions), random: r, handled: map[int]bool{},
+		useRun: r.IntN(2) == 0, rack: []string{"", "", "rack"}[r.IntN(3)], unclean: r.IntN(4) > 0,
+	}
+	s.options = marshal.ConsumerOptions{
+		ClaimEntireTopic: r.IntN(4) == 0, MaxBufferedBytes: int(s.between(4<<10, 1<<20)), DrainTimeout: 500 * time.Millisecond, WatchInterval: time.Second,
+	}
+	if !s.unclean && r.IntN(2) == 0 {
+		s.options.OnOutOfRange = marshal.FailOutOfRange
+	}
+	t.Logf("%d partitions, Run: %t, rack: %q, unclean: %t, whole topic: %t, buffer: %d",
+		partitions, s.useRun, s.rack, s.unclean, s.options.ClaimEntireTopic, s.options.MaxBufferedBytes)
+	s.beginEpisode()
+	return s
+}
+
+// between draws a number whose logarithm is uniform.
+func (s *electionScript) between(least, most float64) float64 {
+	return least * math.Pow(most/least, s.random.Float64())
+}
+
+func (s *electionScript) play() {
+	steps := []struct {
+		name   string
+		weight int
+		do     func()
+	}{
+		{"traffic", 6, s.traffic}, {"block or unblock", 2, s.toggleBlock}, {"pause or resume", 2, s.togglePause},
+		{"start", 1, s.startAnother}, {"handover", 3, s.handover}, {"kill", 3, s.kill}, {"restart", 1, s.restart},
+		{"restart of the group", 1, s.restartAll}, {"snapshot", 2, s.snapshot}, {"lost leader", 2, s.dropLeader},
+		{"clean election", 2, s.cleanElection}, {"election", 4, s.election}, {"catch up", 2, s.catchUp},
+	}
+	var drawn []int
+	for i, step := range steps {
+		drawn = append(drawn, slices.Repeat([]int{i}, step.weight)...)
+	}
+	s.traffic()
+	s.startAnother()
+	for range 10 + s.random.IntN(15) {
+		time.Sleep(time.Duration(s.between(1, 4000) * float64(time.Millisecond)))
+		step := steps[drawn[s.random.IntN(len(drawn))]]
+		s.t.Logf("%s: %s", time.Now().Format("04:05.000"), step.name)
+		step.do()
+	}
+	s.catchUp()
+}
+
+// handle is the workers' handler. While it blocks, the buffers fill, and Run records finished ranges.
+func (s *electionScript) handle(ctx context.Context, msg *marshal.Message) error {
+	number, err := strconv.Atoi(string(msg.Value))
+	assert.NoError(s.t, err)
+	s.handling.Lock()
+	blocked := s.blocked
+	s.handling.Unlock()
+	if blocked != nil && string(msg.Key) == "0" {
+		select {
+		case <-blocked:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	s.handling.Lock()
+	defer s.handling.Unlock()
+	s.handled[number] = true
+	return nil
+}
+
+func (s *electionScript) traffic() {
+	for partition := range int32(len(s.partitions)) {
+		if !s.leaderless && s.random.IntN(4) > 0 {
+			s.produce(partition, int(s.between(1, 300)))
+		}
+	}
+}
+
+func (s *electionScript) toggleBlock() {
+	s.handling.Lock()
+	defer s.handling.Unlock()
+	if s.blocked == nil {
+		s.blocked = make(chan struct{})
+		return
+	}
+	close(s.blocked)
+	s.blocked = nil
+}
+
+func (s *electionScript) togglePause() {
+	s.paused = !s.paused
+	for _, w := range s.workers {
+		if s.paused {
+			w.consumer.Pause("t")
+		} else {
+			w.consumer.Resume("t")
+		}
+	}
+}
+
+func (s *electionScript) start(client string) {
+	w := scriptedWorker{electionWorker: s.workerWith(client, s.rack, s.options, s.useRun, s.handle)}
+	if s.paused {
+		w.consumer.Pause("t")
+	}
+	_, w.base = s.recorded()
+	s.workers = append(s.workers, w)
+	s.noteTakeovers()
+}
+
+func (s *electionScript) startAnother() {
+	s.started++
+	s.start(fmt.Sprint("w", s.started))
+}
+
+// remove takes a worker out of the list. If there is none, it starts one.
+func (s *electionScript) remove() scriptedWorker {
+	if len(s.workers) == 0 {
+		s.startAnother()
+	}
+	i := s.random.IntN(len(s.workers))
+	w := s.workers[i]
+	s.workers = slices.Delete(s.workers, i, i+1)
+	return w
+}
+
+func (s *electionScript) handover() {
+	w := s.remove()
+	s.startAnother()
+	time.Sleep(testTTL / 2) // a member gets a handover only after its first heartbeat
+	w.Terminate()
+}
+
+func (s *electionScript) restart() {
+	w := s.remove()
+	w.consumer.Terminate(false)
+	w.Terminate()
+	s.start(w.ClientID())
+}
+
+func (s *electionScript) restartAll() {
+	for len(s.workers) > 0 {
+		s.remove().Terminate()
+	}
+	s.startAnother()
+}
+
+func (s *electionScript) kill() {
+	w := s.remove()
+	s.crash(w.Marshaler)
+	_ = w.Close(within(s.t, time.Millisecond)) // it cannot reach the brokers
+	synctest.Wait()
+	offsets, _ := s.recorded()
+	for partition, at := range offsets {
+		inKafka, _, err := s.Committed(testGroup, "t", partition)
+		require.NoError(s.t, err)
+		if inKafka != at.next {
+			s.episode().crashedAt[partition] = at
+		}
+	}
+	s.noteTakeovers()
+}
+
+func (s *electionScript) dropLeader() {
+	s.leaderless = true
+	s.loseLeader()
+}
+
+func (s *electionScript) cleanElection() {
+	s.leaderless = false
+	s.electCleanly()
+}
+
+// election is unclean if the script allows that. Producers continue at once.
+func (s *electionScript) election() {
+	if !s.unclean {
+		s.cleanElection()
+		return
+	}
+	s.leaderless = false
+	e := s.episode()
+	s.electWith(func(l *partitionLog) int64 {
+		partition := int32(slices.Index(s.partitions, l))
+		if s.served.truncations > e.truncations { // an owner may have rewound, which sets the offset
+			e.excuses = append(e.excuses, skipExcuse{notFetched, partition, e.truncatedTo[partition]})
+		}
+		end := max(l.start, l.end()-int64(s.between(1, 300)))
+		e.truncatedTo[partition] = max(e.truncatedTo[partition], end)
+		return end
+	})
+	s.traffic()
+}
+
+// catchUp lets the group fetch and record every offset, and ends the episode. Retention may then empty the partitions.
+func (s *electionScript) catchUp() {
+	if s.leaderless {
+		s.cleanElection()
+	}
+	if s.blocked != nil {
+		s.toggleBlock()
+	}
+	if s.paused {
+		s.togglePause()
+	}
+	if len(s.workers) == 0 {
+		s.startAnother()
+	}
+	time.Sleep(10 * time.Second)
+	if s.random.IntN(4) == 0 {
+		s.check()
+		s.deleteRecords()
+	}
+	s.beginEpisode()
+}
+
+func (s *electionScript) episode() *episode { return s.episodes[len(s.episodes)-1] }
+
+func (s *electionScript) beginEpisode() {
+	s.episodes = append(s.episodes, &episode{
+		firstMessage: s.produced, truncations: s.counts().truncations, truncatedTo: map[int32]int64{}, crashedAt: map[int32]groupOffset{},
+	})
+}
+
+// noteTakeovers excuses each partition that a crash has left with another offset in Kafka, if a worker has
+// started from a snapshot that follows the partition's last offset.
+func (s *electionScript) noteTakeovers() {
+	e := s.episode()
+	for partition, at := range e.crashedAt {
+		if slices.ContainsFunc(s.workers, func(w scriptedWorker) bool { return w.base > at.record }) {
+			e.excuses = append(e.excuses, skipExcuse{fromSnapshot, partition, at.next})
+		}
+	}
+}
+
+// recorded returns the last offset that an owner has reported for each partition, and the index of the last snapshot, or -1.
+func (s *electionScript) recorded() (offsets map[int32]groupOffset, snapshot int) {
+	offsets, snapshot = map[int32]groupOffset{}, -1
+	for i, value := range s.Records() {
+		note := func(partitions []int32, next []int64) {
+			for n, partition := range partitions {
+				offsets[partition] = groupOffset{next[n], i}
+			}
+		}
+		r := testenv.Decode(value)
+		for _, topic := range r.Heartbeat.Topics {
+			note(topic.Partitions, topic.Next)
+		}
+		for _, key := range r.Release.Keys {
+			note(key.Partitions, key.Next)
+		}
+		if r.Kind == lease.KindSnapshot {
+			snapshot = i
+		}
+	}
+	return offsets, snapshot
+}
+
+// excuseFor returns why the group may have skipped a message, or "".
+func (s *electionScript) excuseFor(partition int32, offset int64, number int) excuse {
+	var during *episode
+	for _, e := range s.episodes {
+		if e.firstMessage <= number {
+			during = e
+		}
+	}
+	for _, x := range during.excuses {
+		if x.partition == partition && offset < x.below {
+			return x.why
+		}
+	}
+	return ""
+}
+
+// check fails the test for a skip without an excuse, and for a false rewind. It returns the excuses that it needed.
+func (s *electionScript) check() map[excuse]bool {
+	s.handling.Lock()
+	defer s.handling.Unlock()
+	needed := map[excuse]bool{}
+	for partition, l := range s.partitions {
+		var skipped []int
+		for offset, r := range l.records {
+			if s.handled[r.number] {
+				continue
+			}
+			if why := s.excuseFor(int32(partition), int64(offset), r.number); why != "" {
+				needed[why] = true
+			} else {
+				skipped = append(skipped, offset)
+			}
+		}
+		require.Empty(s.t, skipped, "skipped offsets of partition %d", partition)
+	}
+	if !s.unclean {
+		require.Zero(s.t, s.logs.Count("", "rewinding")+s.logs.Count("", "OFFSET_OUT_OF_RANGE"), "lines about a truncation")
+	}
+	return needed
+}

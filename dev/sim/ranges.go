@@ -19,7 +19,7 @@ func (s *simulation) newWindow(position int64) *window.Window {
 
 // position returns the committed offset and finished ranges that an agent reports for a partition.
 func (s *simulation) position(c *claim, r *partitionReader) member.Position {
-	p := member.Position{Key: r.part.key, TopicID: r.topicID, Epoch: c.epoch, Next: r.win.Position()}
+	p := member.Position{Key: r.part.key, TopicID: r.topicID, Epoch: c.epoch, Next: r.win.Position(), Reached: 1}
 	if s.tracksRanges() {
 		p.Finished = extension.EncodeRanges(0, r.win.Finished())
 	}

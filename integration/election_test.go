@@ -103,11 +103,24 @@ func (s *fixture) rotateLeaders(topics ...string) {
 	}
 }
 
+// moveLeaders reorders the replicas of a topic's n partitions, and makes the first of them the leader.
+func (s *fixture) moveLeaders(topic string, n int, replicas ...int32) {
+	s.retryAdmin("the reassignment of "+topic, func(_ sarama.Client, admin sarama.ClusterAdmin) error {
+		return admin.AlterPartitionReassignments(topic, slices.Repeat([][]int32{replicas}, n))
+	})
+	s.electBroker(sarama.PreferredElection, topic, n, replicas[0])
+}
+
 // electUnclean makes an out-of-sync broker the leader of a topic's n partitions. It retries, because
 // Kafka responds that no election is needed until it notices that the in-sync replicas are down.
 func (s *fixture) electUnclean(topic string, n int, broker int32) {
-	s.retryAdmin("the unclean election", func(_ sarama.Client, admin sarama.ClusterAdmin) error {
-		if err := elect(admin, sarama.UncleanElection, topic, n); err != nil {
+	s.electBroker(sarama.UncleanElection, topic, n, broker)
+}
+
+// electBroker starts elections until a broker leads all n partitions of a topic.
+func (s *fixture) electBroker(how sarama.ElectionType, topic string, n int, broker int32) {
+	s.retryAdmin("the election of leaders for "+topic, func(_ sarama.Client, admin sarama.ClusterAdmin) error {
+		if err := elect(admin, how, topic, n); err != nil {
 			return err
 		}
 		topics, err := admin.DescribeTopics([]string{topic})
@@ -128,16 +141,20 @@ func (s *fixture) awaitInSync(topic string, brokers ...int32) {
 	s.retryAdmin("the in-sync replicas of "+topic, func(_ sarama.Client, admin sarama.ClusterAdmin) error { return inSync(admin, topic, brokers...) })
 }
 
-// createOnTwoBrokers creates a topic of one partition on brokers 1 and 2, which accepts writes with one of them.
-func (s *fixture) createOnTwoBrokers(topic string) {
-	one := "1"
+// createOn creates a topic whose partitions all have these brokers as replicas, and the first as their leader.
+// It accepts writes with one in-sync replica.
+func (s *fixture) createOn(topic string, partitions int32, brokers ...int32) {
+	one, assignment := "1", map[int32][]int32{}
+	for p := range partitions {
+		assignment[p] = brokers
+	}
 	s.wait("the topic", func() bool {
 		err := s.admin.CreateTopic(topic, &sarama.TopicDetail{
-			NumPartitions: -1, ReplicationFactor: -1, ReplicaAssignment: map[int32][]int32{0: {1, 2}}, ConfigEntries: map[string]*string{"min.insync.replicas": &one},
+			NumPartitions: -1, ReplicationFactor: -1, ReplicaAssignment: assignment, ConfigEntries: map[string]*string{"min.insync.replicas": &one},
 		}, false)
-		return err == nil || s.partitions(topic) == 1
+		return err == nil || s.partitions(topic) == int(partitions)
 	})
-	s.awaitInSync(topic, 1, 2)
+	s.awaitInSync(topic, brokers...)
 }
 
 // While the group is stopped, an unclean election truncates records that the group has read (KIP-320).
@@ -147,7 +164,7 @@ func TestUncleanElectionRewindsAStoppedGroup(t *testing.T) {
 	s := newFixture(t, ttl(2*time.Second))
 	const kept, lost, others = 100, 50, 80
 	topic := "t-" + s.run
-	s.createOnTwoBrokers(topic)
+	s.createOn(topic, 1, 1, 2)
 	s.fill(topic, 1, kept)
 	kafkaScript(t, "kill", "2")
 	s.awaitInSync(topic, 1)

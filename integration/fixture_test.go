@@ -501,15 +501,20 @@ func (s *fixture) stopLoad(l *workers.Load) error {
 	return err
 }
 
-// awaitCommitted stops the load, and waits until the group's state shows all of it as committed.
-func (s *fixture) awaitCommitted() {
-	s.t.Helper()
+// stopLoads calls stopLoad for each of the fixture's loads.
+func (s *fixture) stopLoads() error {
 	var errs []error
 	for _, l := range s.loads {
 		errs = append(errs, s.stopLoad(l))
 	}
 	s.loads = nil
-	require.NoError(s.t, errors.Join(errs...))
+	return errors.Join(errs...)
+}
+
+// awaitCommitted stops the load, and waits until the group's state shows all of it as committed.
+func (s *fixture) awaitCommitted() {
+	s.t.Helper()
+	require.NoError(s.t, s.stopLoads())
 	s.awaitView("all messages to be committed", func(v view) bool {
 		for p, spans := range s.produced {
 			end := spans[len(spans)-1].To

@@ -60,7 +60,8 @@ type input struct {
 type output struct {
 	input
 	key     string
-	written int64 // when the output was written, on the clock of testutil.Now
+	value   string // of the input
+	written int64  // when the output was written, on the clock of testutil.Now
 }
 
 func newPipeline(s *fixture, inputs int32, outputConfigs map[string]string) *pipeline {
@@ -98,6 +99,7 @@ func (p *pipeline) record(r *kgo.Record) {
 	o := output{key: string(r.Key), written: testutil.Now() - time.Since(r.Timestamp).Nanoseconds()}
 	_, err := fmt.Sscan(string(r.Value), &o.partition, &o.offset)
 	assert.NoError(p.t, err, "output at %s/%d offset %d", p.out, r.Partition, r.Offset)
+	o.value = strings.TrimPrefix(string(r.Value), fmt.Sprintf("%d %d ", o.partition, o.offset))
 	p.outputs = append(p.outputs, o)
 	p.newest[o.partition] = max(p.newest[o.partition], o.written)
 }
@@ -283,7 +285,7 @@ func tallyOutputs(want []input, outputs []output, losses []testutil.Loss) tally 
 }
 
 func TestOutputCheckerCountsEachKindOfViolation(t *testing.T) {
-	out := func(offset, written int64) output { return output{input{0, offset}, "key", written} }
+	out := func(offset, written int64) output { return output{input{0, offset}, "key", "", written} }
 	want := []input{{0, 0}, {0, 1}, {0, 2}, {0, 3}}
 	outputs := []output{out(1, 1), out(0, 2), out(0, 3), out(2, 10), out(2, 30), out(1, 20), out(9, 40)}
 	got := tallyOutputs(want, outputs, []testutil.Loss{{From: 10, To: 20}})

@@ -236,6 +236,24 @@ func TestCleanElectionsNeitherRewindNorDelayAQuietPartition(t *testing.T) {
 	}
 }
 
+// A takeover with an old epoch would first have to fetch from the leader, without a rack.
+func TestTakeoverLongAfterACleanElectionReadsOnlyInItsRack(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		e := newElectionEnv(t)
+		first := e.caughtUp(marshal.ConsumerOptions{})
+		time.Sleep(10 * time.Second)
+		e.electCleanly()
+		time.Sleep(10 * time.Second)
+		assert.EqualValues(t, 2, e.stored().Reached, "Kafka's copy must have leader epoch 1")
+		e.crash(first.Marshaler)
+		e.lagKafkasCopy()
+		e.produce(0, 30)
+		e.worker("next", "rack", marshal.ConsumerOptions{})
+		e.WaitCommitted("t", 0, 130)
+		assert.Equal(t, 30, e.counts().byFollower)
+	})
+}
+
 func TestHandoverAndFlushReadNoOffsetFromKafka(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		e := newElectionEnv(t)

@@ -276,17 +276,21 @@ func TestOnlyTheFirstPartOfASplitHeartbeatReplacesAQueuedOne(t *testing.T) {
 	}
 }
 
-func TestOnlyTheFirstLeaderEpochOfAnUnchangedOffsetIsWritten(t *testing.T) {
+// A restore of the brokers can lower the epoch.
+func TestUnchangedOffsetIsWrittenAgainWithEachNewLeaderEpoch(t *testing.T) {
 	s, p := rangesOwner(t, Config{CommitInterval: 50 * ms}, 1)
 	report := func(reached int32) {
 		p.do(p.m.Positions([]Position{{Key: part(0), Epoch: p.keys[part(0)].Epoch, Next: 5, Reached: reached}}, lease.Load{}, p.clock(false)))
-		s.pass(50 * ms) // the next report comes before the read-back
 	}
 	report(0)
-	report(3)
-	s.pass(time.Second)
-	assert.EqualValues(t, 3, p.progress().Reached)
-	report(4)
-	s.pass(time.Second)
-	assert.EqualValues(t, 3, p.progress().Reached)
+	s.pass(50 * ms) // the next report comes before the read-back
+	for _, reached := range []int32{3, 4, 1} {
+		report(reached)
+		s.pass(time.Second)
+		assert.Equal(t, reached, p.progress().Reached)
+	}
+	for _, noNews := range []int32{1, 0} {
+		report(noNews)
+		assert.False(t, p.m.Unconfirmed(part(0)), noNews)
+	}
 }

@@ -68,6 +68,7 @@ type sessionPartition struct {
 const (
 	rackBroker     = 2       // the follower in the clients' rack; brokers 0 and 1 lead in turn
 	firstSessionID = 1 << 30 // above the IDs of the embedded broker's own sessions
+	batchRecords   = 10      // the most records in a batch
 )
 
 // newElectionEnv returns a cluster in which t has one partition with 100 messages of epoch 0.
@@ -182,10 +183,10 @@ func (l *partitionLog) lastEpoch() int32 {
 	return l.records[l.end()-1].epoch
 }
 
-// read returns the record batches from an offset that fit in maxBytes, and at least one. It also counts their records.
+// read returns the record batches from an offset that fit in maxBytes, and at least one if maxBytes is positive.
+// It also counts their records.
 func (l *partitionLog) read(from int64, maxBytes int32) (batches []byte, n int) {
-	const batchRecords = 10
-	for from < l.end() {
+	for maxBytes > 0 && from < l.end() {
 		now := time.Now().UnixMilli()
 		b := kmsg.RecordBatch{
 			FirstOffset: from, PartitionLeaderEpoch: l.records[from].epoch, Magic: 2, ProducerID: -1, ProducerEpoch: -1, FirstSequence: -1,
@@ -291,9 +292,13 @@ func (e *electionEnv) serveFetch(r kmsg.Request) kmsg.Response {
 	var sent servedCounts
 	for deadline := time.Now().Add(time.Duration(req.MaxWaitMillis) * time.Millisecond); ; {
 		parts, sent = nil, e.served
+		room := req.MaxBytes
 		for partition := range int32(len(e.partitions)) {
 			if p := session[partition]; p != nil {
-				parts = append(parts, e.fetchPartition(broker, req.Rack, p.asked, &sent))
+				asked := p.asked
+				asked.PartitionMaxBytes = min(asked.PartitionMaxBytes, room)
+				part := e.fetchPartition(broker, req.Rack, asked, &sent)
+				parts, room = append(parts, part), room-int32(len(part.RecordBatches))
 			}
 		}
 		if slices.ContainsFunc(parts, endsPoll) || !time.Now().Before(deadline) || testenv.IsClosed(e.ended) {

@@ -254,6 +254,39 @@ func TestTakeoverLongAfterACleanElectionReadsOnlyInItsRack(t *testing.T) {
 	})
 }
 
+// The previous owner has not fetched since the election, so the successor must ask the leader, without a rack.
+func TestHandoverAfterAnUncheckedElectionReadsOneBatchOutsideItsRack(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		const partitions, backlog = 12, 200
+		e, o := newEmptyElectionEnv(t, partitions), marshal.ConsumerOptions{ClaimEntireTopic: true}
+		first := e.worker("first", "rack", o)
+		time.Sleep(2 * time.Second)
+		first.consumer.Pause("t")
+		time.Sleep(time.Second) // the last fetch ends
+		e.electCleanly()
+		for partition := range int32(partitions) {
+			e.produce(partition, backlog)
+		}
+		next := e.replace(first, "next", "rack", o)
+		eventually(t, "the backlog", func() bool { return next.read.count() == partitions*backlog })
+		assert.LessOrEqual(t, e.counts().byLeader, batchRecords, "records from the leader")
+		assert.Zero(t, e.logs.Count("warning", ""))
+	})
+}
+
+func TestFlushCommitsNothingForANewLeaderEpochAlone(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		e := newElectionEnv(t)
+		w := e.caughtUp(marshal.ConsumerOptions{CommitInterval: 100 * time.Millisecond})
+		time.Sleep(time.Second)
+		commits := e.Faults().Add(testutil.Fault{Client: "first", Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Freeze})
+		defer commits.Remove()
+		e.electCleanly()
+		time.Sleep(2 * time.Second)
+		require.NoError(t, w.consumer.Flush(within(t, time.Second)))
+	})
+}
+
 func TestHandoverAndFlushReadNoOffsetFromKafka(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		e := newElectionEnv(t)
@@ -311,6 +344,22 @@ func TestTakeoverRewindsIfKafkasCopyHasAnotherOffset(t *testing.T) {
 		e.loseLeader()
 		e.lagKafkasCopy()
 		e.requireRewind(next)
+	})
+}
+
+// Neither the snapshot nor Kafka's copy gives the successor an epoch, but the checkpoint has one.
+func TestExactlyOnceRewindsInATakeoverFromALaterSnapshot(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		e, o := newElectionEnv(t), marshal.ConsumerOptions{ExactlyOnce: true}
+		first := e.caughtUp(o)
+		e.marshaler("author")
+		time.Sleep(2 * time.Second)
+		e.crash(first.Marshaler)
+		e.loseLeader()
+		e.lagKafkasCopy()
+		e.snapshot()
+		time.Sleep(testTTL)
+		e.requireRewind(e.worker("next", "", o))
 	})
 }
 

@@ -34,6 +34,7 @@ type Config struct {
 	RetryBackoffMin, RetryBackoffMax time.Duration
 	ReadCommitted                    bool
 
+	HasRack            bool // the leader may be in another rack, and redirect to a follower in ours
 	HoldsInWaves       bool // the owners will hold as much as they may and release it at once, as transactions do
 	ScaleWatchInterval bool // lengthen WatchInterval for many partitions; see ScaledInterval
 }

@@ -143,6 +143,7 @@ func (l *scriptedGroup) beat(i, n int, announces bool) {
 		t := &h.Topics[len(h.Topics)-1]
 		held, _ := l.shared.log.World().Lease(k)
 		t.Partitions, t.Epochs, t.Next = append(t.Partitions, k.Partition), append(t.Epochs, held.Epoch), append(t.Next, l.next)
+		t.Reached = append(t.Reached, 1)
 	}
 	l.write(i, lease.Record{Kind: lease.KindHeartbeat, Heartbeat: h})
 }

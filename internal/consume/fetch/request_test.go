@@ -71,6 +71,26 @@ func TestFirstPartitionOfAFetchRequestRotates(t *testing.T) {
 	assert.ElementsMatch(t, []int32{0, 1, 2, 3, 4, 5, 6, 7}, first)
 }
 
+// A partition that keeps failing would otherwise slow the others down with each retry.
+func TestOnlyAFirstCheckOfAnEpochLimitsARequestToOneBatch(t *testing.T) {
+	for name, c := range map[string]struct{ rack, elected, failing, limited bool }{
+		"a first check": {rack: true, elected: true, limited: true},
+		"a retry":       {rack: true, elected: true, failing: true},
+		"no election":   {rack: true},
+		"no rack":       {elected: true},
+	} {
+		b := newTestBroker(2)
+		p := b.partitions[1]
+		b.f.config.HasRack, p.reached, p.route.failing = c.rack, 1, c.failing
+		if c.elected {
+			p.route.epoch = 1
+		}
+		r, _ := b.pick(longPoll, nil)
+		require.Len(t, r.parts, 2, name)
+		assert.Equal(t, c.limited, r.maxBytes == 1, name)
+	}
+}
+
 func TestFetchRequestGrowsForAnOversizedBatch(t *testing.T) {
 	b := newTestBroker(1)
 	b.partitions[0].route.account.Topic.Grew(1, 1)

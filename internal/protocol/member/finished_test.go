@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
-	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 )
 
 var rangesTopic = lease.TopicID{7}
@@ -135,5 +134,5 @@ func TestReleaseOfALargeTopicWithRangesAndLeaderEpochsFitsInARecord(t *testing.T
 	release := p.recordsOf(lease.KindRelease)[0]
 	assert.Len(t, release.Release.Keys[0].Reached, partitions)
 	assert.NotEmpty(t, release.Release.Keys[0].Finished[partitions-1])
-	assert.Less(t, len(wire.AppendRecord(nil, &release)), wire.MaxRecord)
+	assert.Less(t, release.SizeBound(), 1<<20) // wire.MaxRecord
 }

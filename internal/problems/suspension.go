@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/IBM/sarama"
+
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
@@ -19,6 +21,10 @@ func ExplainSuspension(err error, topic, group string, ttl time.Duration) string
 	}
 	if errors.Is(err, kafka.ErrAuthentication) || kafka.Unauthorized(err) {
 		return text // the cause is known, and no lease outlasts it
+	}
+	if errors.Is(err, sarama.ErrNotEnoughReplicas) || errors.Is(err, sarama.ErrNotEnoughReplicasAfterAppend) {
+		return text + fmt.Sprintf("; %s/%d has fewer replicas in sync than min.insync.replicas, so Kafka refuses the heartbeats "+
+			"until another replica has caught up", topic, lease.ShardOf(group))
 	}
 	advice := fmt.Sprintf("A longer lease (WithLease, up to %v) can outlast that", lease.MaxTTL)
 	if ttl >= lease.MaxTTL {

@@ -2,6 +2,7 @@ package follow
 
 import (
 	"context"
+	"errors"
 
 	"github.com/kafka-marshal/marshal/internal/kafka"
 )
@@ -56,5 +57,19 @@ func (f *Follower) checkTopic(ctx context.Context) error {
 func (f *Follower) ensureTopic(ctx context.Context) (kafka.Topic, error) {
 	ctx, cancel := context.WithTimeout(ctx, f.config.Client.RequestTimeout()+3*kafka.IOLimit) // late settings take over 5 s
 	defer cancel()
-	return f.config.EnsureTopic(ctx)
+	topic, err := f.config.EnsureTopic(ctx)
+	if err != nil && !kafka.Retriable(err) {
+		err = refusal{err}
+	}
+	return topic, err
+}
+
+// refusal marks an error of ensureTopic that a retry alone will not cure.
+type refusal struct{ error }
+
+func (r refusal) Unwrap() error { return r.error }
+
+func isRefusal(err error) bool {
+	_, ok := errors.AsType[refusal](err)
+	return ok
 }

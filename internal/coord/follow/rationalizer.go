@@ -77,6 +77,10 @@ func (r *rationalizer) fields() logrus.Fields {
 // restartPause is the shortest wait before a changed log is read again.
 const restartPause = 50 * time.Millisecond
 
+// refusalPause is the wait after the topic has proved unusable. Someone has to repair it, and each check
+// of a small topic reads its records.
+const refusalPause = 3 * time.Second
+
 // run follows the shard until ctx ends.
 func (r *rationalizer) run(ctx context.Context) {
 	ctx = kafka.OnDelay(ctx, r.reportReadError)
@@ -96,6 +100,9 @@ func (r *rationalizer) run(ctx context.Context) {
 		case errors.Is(err, coordlog.ErrLogChanged):
 			r.restart(err)
 			clock.Sleep(ctx, restartPause+rand.N(restartPause))
+		case isRefusal(err):
+			r.reportReadError(err)
+			clock.Sleep(ctx, refusalPause+rand.N(refusalPause/3))
 		default:
 			r.reportReadError(err)
 			coordlog.BackOff(ctx, reader.Backoff(), err)

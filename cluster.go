@@ -380,10 +380,13 @@ func (c *KafkaCluster) ensureTopic(ctx context.Context, seen map[string]kafka.To
 	topic, warnings, err := c.client.EnsureTopic(ctx, kafka.TopicSpec{
 		Name: c.settings.topic, Partitions: shards, Retention: logRetention, MayCreate: c.settings.createsTopic, Seen: seen,
 	}, func(t kafka.Topic) error { return inspection.CheckExpandable(ctx, len(t.Partitions), c.newShardReader) })
+	// Only Dial passes seen. A running worker tries again after an error, so it leaves the warnings
+	// to the attempt that succeeds.
+	if willRetry := seen == nil && err != nil; willRetry {
+		return topic, err
+	}
 	for _, w := range warnings {
-		if err == nil || seen != nil { // a running worker retries, and would repeat them each time
-			c.logger.Warn(nil, "marshal: coordination topic "+c.settings.topic+": "+w)
-		}
+		c.logger.Warn(nil, "marshal: coordination topic "+c.settings.topic+": "+w)
 	}
 	return topic, err
 }

@@ -76,6 +76,24 @@ func TestWorkerThatLacksItsShardDoesNotPileUpRequestsWhileZooKeeperIsDown(t *tes
 	}
 }
 
+func TestWorkerHoldsOneRequestThreadAlthoughItsMetadataComesFromOtherBrokers(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnvWith(t, testutil.WithBrokers(3), testutil.WithTopic(marshal.MarshalTopic, lease.Shards), testutil.WithTopic("t", 3))
+		b.SkipAudit = "the coordination topic stays too small"
+		m := b.marshaler("a", unhurried)
+		b.consumer(m, marshal.ConsumerOptions{WatchInterval: time.Second}, "t")
+		held := b.loseZooKeeper()
+		require.NoError(t, b.RecreateTopic(marshal.MarshalTopic, 1, nil))
+		require.NoError(t, held.Wait(within(t, patience), 1))
+		for node := range int32(3) {
+			cut := b.Faults().Add(testutil.Fault{Nodes: []int32{node}, Keys: []kmsg.Key{kmsg.Metadata}, Do: testutil.Cut, Count: 1})
+			time.Sleep(20 * time.Second)
+			cut.Remove()
+		}
+		assert.Equal(t, 1, held.Hits())
+	})
+}
+
 func TestUnsafeTopicIsRefusedDespiteSlowOrClosedConnections(t *testing.T) {
 	describe := []kmsg.Key{kmsg.DescribeConfigs}
 	for name, fault := range map[string]testutil.Fault{

@@ -24,11 +24,15 @@ type brokerSearch struct {
 	reportedAt time.Time
 }
 
+func (c *Client) newSearch() *brokerSearch {
+	return &brokerSearch{client: c, started: map[string]bool{}, reportedAt: time.Now()}
+}
+
 // sendToAny sends a request to any broker, and retries until ctx ends or the brokers reject the client.
 func (c *Client) sendToAny(ctx context.Context, msg kmsg.Request, lo, hi int16) (kmsg.Response, error) {
 	c.expireIdle()
 	r := &request{msg: msg, lo: lo, hi: hi}
-	search := brokerSearch{client: c, started: map[string]bool{}, reportedAt: time.Now()}
+	search := c.newSearch()
 	var backoff Backoff
 	for {
 		n, err := search.acquire(ctx, need{})

@@ -167,7 +167,7 @@ func TestRequestsToASilentBrokerFailAfterTheReadTimeout(t *testing.T) {
 		silent("fetch", func() error { _, err := whole.Receive(); return err })
 		silent("half a fetch", func() error { _, err := half.Receive(); return err })
 		silent("metadata", func() error {
-			_, err := c.sendToRole(t.Context(), k.ListenAddrs()[0], kmsg.NewPtrMetadataRequest(), 4, 12, 0)
+			_, err := c.sendToRole(t.Context(), k.ListenAddrs()[0], kmsg.NewPtrMetadataRequest(), 4, 12)
 			return err
 		})
 		wg.Wait()

@@ -19,15 +19,13 @@ type TopicSpec struct {
 	Retention  time.Duration
 	MayCreate  bool // create the topic, or add partitions
 
-	// Seen is metadata that the caller has just received, or nil. It replaces the first request.
+	// Seen is the metadata that a starting process has just received. It replaces the first request,
+	// and is nil for a process that is already running.
 	Seen map[string]Topic
 }
 
 // LogRetention is the retention.ms of a new coordination topic.
 const LogRetention = 7 * 24 * time.Hour
-
-// adminWait is how long a broker is asked to wait for a change to a topic.
-const adminWait = 3 * time.Second
 
 // addressPatience is how long EnsureTopic tries an advertised address before it warns. It is above IOLimit,
 // because a distant broker can take that long to respond to a dial.
@@ -41,7 +39,7 @@ const addressPatience = 3 * time.Second
 func (c *Client) EnsureTopic(ctx context.Context, s TopicSpec, mayGrow func(Topic) error) (Topic, []string, error) {
 	ctx, done := c.beginCall(ctx)
 	defer done()
-	e := &ensure{c: c, spec: s, mayGrow: mayGrow, began: time.Now()}
+	e := &ensure{c: c, spec: s, mayGrow: mayGrow, began: time.Now(), starting: s.Seen != nil}
 	watched := OnDelay(ctx, func(reason error) {
 		e.warnOfAddress(reason)
 		reportDelay(ctx, reason)
@@ -51,7 +49,8 @@ func (c *Client) EnsureTopic(ctx context.Context, s TopicSpec, mayGrow func(Topi
 	for {
 		stepBegan := time.Now()
 		t, end, err := e.step(watched)
-		if ctx.Err() != nil && outOfTime(err) && lastErr != nil && time.Since(stepBegan) < IOLimit {
+		cutShort := errors.Is(err, errInterrupted) || ctx.Err() != nil && outOfTime(err) && time.Since(stepBegan) < IOLimit
+		if cutShort && lastErr != nil {
 			err = lastErr // this step had no time to find the cause
 		}
 		if err != nil && !Retriable(err) {
@@ -77,6 +76,7 @@ type ensure struct {
 	spec     TopicSpec
 	mayGrow  func(Topic) error
 	began    time.Time
+	starting bool // see TopicSpec.Seen
 	checked  bool
 	changed  bool // this call created the topic or added partitions
 	warnings []string
@@ -102,7 +102,10 @@ func (e *ensure) step(ctx context.Context) (t Topic, end bool, err error) {
 		return t, false, t.Err
 	}
 	tooSmall := len(t.Partitions) < int(e.spec.Partitions)
-	if !e.checked && (e.spec.MayCreate || !tooSmall) { // otherwise grow fails anyway
+	// A topic that is too small and may not be grown is refused whatever its settings are. A starting
+	// process still names an unsafe one. A running process would ask again with every retry.
+	refusedAnyway := tooSmall && !e.spec.MayCreate
+	if !e.checked && (e.starting || !refusedAnyway) {
 		if err := e.check(ctx, t, tooSmall); err != nil {
 			return t, false, err
 		}
@@ -168,10 +171,13 @@ func (e *ensure) handleMissing(ctx context.Context) error {
 	}
 }
 
+// checkTheName precedes advice that would do lasting harm to another application's topic.
+const checkTheName = "this may not be a coordination topic, so check the name before you change it"
+
 // grow adds partitions.
 func (e *ensure) grow(ctx context.Context, t Topic) error {
-	advice := fmt.Sprintf("it has %d partitions and needs %d; add them with: %s",
-		len(t.Partitions), e.spec.Partitions, e.admin().addPartitions())
+	advice := fmt.Sprintf("%s: it has %d partitions and needs %d; add them with: %s",
+		checkTheName, len(t.Partitions), e.spec.Partitions, e.admin().addPartitions())
 	if !e.spec.MayCreate {
 		return errors.New(advice)
 	}
@@ -207,7 +213,8 @@ func (e *ensure) grow(ctx context.Context, t Topic) error {
 // check reads and checks the topic's settings. If the cluster withholds them, it only warns.
 func (e *ensure) check(ctx context.Context, t Topic, tooSmall bool) error {
 	configs, describeErr := e.describe(ctx)
-	waived := errors.Is(describeErr, errPending) && !tooSmall // adding partitions to an unsafe topic cannot be undone
+	willGrow := tooSmall && e.spec.MayCreate
+	waived := errors.Is(describeErr, errPending) && !willGrow // adding partitions to an unsafe topic cannot be undone
 	if describeErr != nil && (Retriable(describeErr) && !waived || ctx.Err() != nil) {
 		return fmt.Errorf("describe its settings: %w", describeErr)
 	}
@@ -218,6 +225,12 @@ func (e *ensure) check(ctx context.Context, t Topic, tooSmall bool) error {
 		}
 	}
 	warnings, err := setup.check(e.admin())
+	if err != nil && (tooSmall || setup.compacted()) {
+		return fmt.Errorf("%s: %w", checkTheName, err)
+	}
+	if tooSmall && !willGrow {
+		return nil // grow refuses it, and the warnings would advise changes to what may be another topic
+	}
 	e.warnings = append(e.warnings, warnings...)
 	if describeErr != nil {
 		e.warn("its settings could not be checked (%v); make sure that %s is delete and %s is false",
@@ -233,7 +246,7 @@ func (e *ensure) describe(ctx context.Context) (map[string]string, error) {
 	r.ResourceType, r.ResourceName = kmsg.ConfigResourceTypeTopic, e.spec.Name
 	r.ConfigNames = []string{cleanupPolicy, uncleanElection, minISR, timestampType, retentionMillis, retentionBytes, maxMessageBytes}
 	req.Resources = append(req.Resources, r)
-	resp, err := e.c.sendAdmin(ctx, e.c.candidates()[0].addr, req, 0, 4)
+	resp, err := e.c.sendDescribe(ctx, req)
 	if err != nil {
 		return nil, err
 	}
@@ -253,15 +266,4 @@ func (e *ensure) describe(ctx context.Context) (map[string]string, error) {
 		return got, nil
 	}
 	return nil, ErrIncomplete
-}
-
-// sendToController sends a request to the controller, without retrying.
-func (c *Client) sendToController(ctx context.Context, req kmsg.Request, lo, hi int16) (kmsg.Response, error) {
-	c.mu.Lock()
-	addr, ok := c.brokers[c.controller]
-	c.mu.Unlock()
-	if !ok {
-		return nil, fmt.Errorf("controller: %w", ErrUnknownBroker)
-	}
-	return c.sendAdmin(ctx, addr, req, lo, hi)
 }

@@ -103,7 +103,7 @@ func (t topicSetup) check(admin adminCommands) (warnings []string, err error) {
 	refuse := func(effect string, fix setting) { err = errors.Join(err, errors.New(problem(effect, fix))) }
 	warn := func(effect string, fix setting) { warnings = append(warnings, problem(effect, fix)) }
 
-	if strings.Contains(t.configs[cleanupPolicy], "compact") {
+	if t.compacted() {
 		refuse("compaction removes records that workers still need", setting{cleanupPolicy, "delete"})
 	}
 	if strings.EqualFold(t.configs[uncleanElection], "true") {
@@ -136,6 +136,8 @@ func (t topicSetup) check(admin adminCommands) (warnings []string, err error) {
 	}
 	return warnings, err
 }
+
+func (t topicSetup) compacted() bool { return strings.Contains(t.configs[cleanupPolicy], "compact") }
 
 // checkReplicas returns a warning if the replication factor is too low.
 func (t topicSetup) checkReplicas(admin adminCommands) string {

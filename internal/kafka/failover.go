@@ -14,7 +14,6 @@ const checkInterval = 100 * time.Millisecond
 
 var (
 	errRerouted  = errors.New("no response; giving up on this broker")
-	errPending   = errors.New("no response yet; if the cluster uses ZooKeeper, check that it is up")
 	errBackupWon = errors.New("another connection responded first")
 )
 

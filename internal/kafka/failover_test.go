@@ -195,7 +195,7 @@ func TestIdleConnectionClosedByTheBrokerIsReplaced(t *testing.T) {
 		addr := k.ListenAddrs()[0]
 		k.client.pool(addr).idle[0].aliveAt = time.Now().Add(-time.Minute)
 		k.wire.closeConnections()
-		_, err := k.client.sendToRole(within(t, beforeGivingUp), addr, kmsg.NewPtrMetadataRequest(), 4, 12, 0)
+		_, err := k.client.sendToRole(within(t, beforeGivingUp), addr, kmsg.NewPtrMetadataRequest(), 4, 12)
 		require.NoError(t, err)
 	})
 }

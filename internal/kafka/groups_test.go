@@ -227,7 +227,7 @@ func TestCommitOffsetsFailsWhileAConsumerGroupIsActive(t *testing.T) {
 		join := kmsg.NewPtrJoinGroupRequest()
 		join.Group, join.ProtocolType, join.SessionTimeoutMillis, join.RebalanceTimeoutMillis = "g", "consumer", 10000, 1000
 		join.Protocols = []kmsg.JoinGroupRequestProtocol{{Name: "range"}}
-		_, err := c.sendToRole(ctx, k.ListenAddrs()[0], join, 2, 2, 3*time.Second)
+		_, err := c.sendTo(ctx, k.ListenAddrs()[0], &request{msg: join, lo: 2, hi: 2, wait: 3 * time.Second})
 		require.NoError(t, err)
 		err = c.CommitOffsets(ctx, "g", []Committed{{Topic: "t", Offset: 1}})
 		require.ErrorIs(t, err, ErrUnknownMember)

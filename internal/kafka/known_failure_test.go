@@ -93,9 +93,10 @@ func TestRequestDoesNotRedialAfterItsDialAndASharedConnectionBothFail(t *testing
 		c, addr := dial(t, withReadTimeout(time.Second), k.ListenAddrs()...), k.ListenAddrs()[0]
 		k.wire.intercept(func(net.Conn, int16, []byte) bool { return true })
 		began := time.Now()
-		go func() { _, _ = c.sendToRole(t.Context(), addr, kmsg.NewPtrMetadataRequest(), 4, 12, time.Second/2) }()
+		slow := &request{msg: kmsg.NewPtrMetadataRequest(), lo: 4, hi: 12, wait: time.Second / 2}
+		go func() { _, _ = c.sendTo(t.Context(), addr, slow) }()
 		synctest.Wait()
-		_, err := c.sendToRole(t.Context(), addr, kmsg.NewPtrMetadataRequest(), 4, 12, 0)
+		_, err := c.sendToRole(t.Context(), addr, kmsg.NewPtrMetadataRequest(), 4, 12)
 		require.ErrorIs(t, err, os.ErrDeadlineExceeded)
 		assert.Equal(t, 1500*time.Millisecond, time.Since(began))
 	})

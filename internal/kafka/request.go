@@ -3,7 +3,6 @@ package kafka
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync"
 	"time"
 
@@ -23,29 +22,8 @@ type request struct {
 }
 
 // sendToRole sends a request to one particular broker, such as a coordinator, at addr.
-func (c *Client) sendToRole(ctx context.Context, addr string, msg kmsg.Request, lo, hi int16, wait time.Duration) (kmsg.Response, error) {
-	return c.sendTo(ctx, addr, &request{msg: msg, lo: lo, hi: hi, wait: wait, obsolete: c.watchCoordinators(addr)})
-}
-
-// sendAdmin sends a request that describes, creates, grows or deletes a topic. While ZooKeeper is down, each copy holds one
-// of the broker's few request threads. So it is sent once, and stays pending for up to 10 minutes, as long as Kafka keeps a silent
-// connection. The caller gets errPending much sooner, and the next call with an equal request waits for the same response.
-func (c *Client) sendAdmin(ctx context.Context, addr string, msg kmsg.Request, lo, hi int16) (kmsg.Response, error) {
-	n, err := c.connect(ctx, c.pool(addr), need{}, c.watchCoordinators(addr)) // with ctx, so that the caller sees delays
-	if err != nil {
-		return nil, refused{err}
-	}
-	n.pool.release(n)
-	msg.SetVersion(hi) // so that the key has every field
-	key, r := fmt.Sprint(addr, msg.Key(), msg.AppendTo(nil)), &request{msg: msg, lo: lo, hi: hi, wait: 10 * time.Minute}
-	select {
-	case result := <-c.adminRequests.DoChan(key, func() (any, error) { return c.sendOnce(n.pool.stay.ctx, addr, r) }):
-		resp, _ := result.Val.(kmsg.Response)
-		return resp, result.Err
-	case <-time.After(adminWait + IOLimit + 2*time.Duration(c.latestResponse.Load())): // a slow broker gets longer
-	case <-ctx.Done():
-	}
-	return nil, &ConnError{Addr: addr, Op: kmsg.NameForKey(msg.Key()) + " at", Err: errPending}
+func (c *Client) sendToRole(ctx context.Context, addr string, msg kmsg.Request, lo, hi int16) (kmsg.Response, error) {
+	return c.sendTo(ctx, addr, &request{msg: msg, lo: lo, hi: hi, obsolete: c.watchCoordinators(addr)})
 }
 
 // sendTo sends a request to the broker at addr. The error is Refused if nothing was sent.

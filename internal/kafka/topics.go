@@ -50,7 +50,7 @@ func (c *Client) Topics(ctx context.Context, names ...string) (map[string]Topic,
 
 // topicsAt returns what the broker at addr knows of some topics. It neither uses nor updates the cache.
 func (c *Client) topicsAt(ctx context.Context, addr string, names []string) (map[string]Topic, error) {
-	resp, err := c.sendToRole(ctx, addr, metadataRequest(names), 4, 12, 0)
+	resp, err := c.sendToRole(ctx, addr, metadataRequest(names), 4, 12)
 	if err != nil {
 		return nil, fmt.Errorf("metadata: %w", err)
 	}

@@ -149,6 +149,7 @@ func (m *Marshaler) seekMetadata(ctx context.Context, name string) (kafka.Topic,
 	if m.Terminated() {
 		return kafka.Topic{}, ErrTerminated
 	}
+	m.cluster.client.CrossCheck(ctx, name) // a replaced leader would report the end that it last knew
 	topics, err := m.cluster.client.Topics(ctx, name)
 	if err = errors.Join(err, topics[name].Err); err != nil {
 		return kafka.Topic{}, fmt.Errorf("marshal: seek %s: %w", name, err)

@@ -268,6 +268,22 @@ func TestSeekMovesAGroupThatIsNotRunning(t *testing.T) {
 	})
 }
 
+func TestSeekThroughAnIsolatedBrokerFindsTheRealEnd(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t, testutil.WithBrokers(3), testutil.WithTopic(marshal.MarshalTopic, 32))
+		require.NoError(t, f.Kfake().MoveTopicPartition("orders", 0, 0))
+		testenv.Isolate(t, f.Cluster, 0).Fence()
+		_, err := f.Fill("orders", 0, 5, 10)
+		require.NoError(t, err)
+
+		code, _, errs := runCommand(t, "seek", "-brokers", f.Addrs()[0], "-group", "orders", "-topic", "orders", "-latest", "-force")
+		require.Zero(t, code, errs)
+		committed, _, err := f.Committed("orders", "orders", 0)
+		require.NoError(t, err)
+		assert.EqualValues(t, 25, committed)
+	})
+}
+
 func TestSeekRefusesUnknownTargets(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)

@@ -291,6 +291,7 @@ func (s *seeker) aim(ctx context.Context) error {
 		return err
 	}
 	defer client.Close()
+	client.CrossCheck(ctx, s.Topic) // a replaced leader would report the end that it last knew
 	topics, err := client.Topics(ctx, s.Topic)
 	if err != nil {
 		return &unreadableError{err}

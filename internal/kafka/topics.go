@@ -45,7 +45,9 @@ func (c *Client) Topics(ctx context.Context, names ...string) (map[string]Topic,
 	if err != nil {
 		return nil, c.endedOr(ctx, fmt.Errorf("metadata: %w", err))
 	}
-	return selectTopics(c.updateCache(metadata, contradicted), names), nil
+	topics := c.updateCache(metadata, contradicted)
+	c.crossCheckIfRepeated(names)
+	return selectTopics(topics, names), nil
 }
 
 // topicsAt returns what the broker at addr knows of some topics. It neither uses nor updates the cache.
@@ -54,13 +56,17 @@ func (c *Client) topicsAt(ctx context.Context, addr string, names []string) (map
 	if err != nil {
 		return nil, fmt.Errorf("metadata: %w", err)
 	}
+	return selectTopics(readTopics(resp.(*kmsg.MetadataResponse)), names), nil
+}
+
+func readTopics(r *kmsg.MetadataResponse) map[string]Topic {
 	topics := map[string]Topic{}
-	for _, t := range resp.(*kmsg.MetadataResponse).Topics {
+	for _, t := range r.Topics {
 		if t.Topic != nil {
 			topics[*t.Topic] = readTopic(&t)
 		}
 	}
-	return selectTopics(topics, names), nil
+	return topics
 }
 
 func metadataRequest(names []string) *kmsg.MetadataRequest {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
@@ -58,6 +59,7 @@ type scenario struct {
 	dir        string
 	random     *rand.Rand
 	cluster    *testutil.Cluster
+	isolated   *testenv.IsolatedBroker // nil until a broker loses the controller
 	partitions int32
 	journal    *testutil.HandoutLog
 	running    []*worker
@@ -119,6 +121,9 @@ func (s *scenario) run(seed uint64) {
 		s.exit()
 	}
 	s.ending.Wait()
+	if s.isolated != nil {
+		s.isolated.Repair()
+	}
 	s.verifyLog()
 	mode.Stop()
 	for _, n := range mode.Counts() {
@@ -138,7 +143,7 @@ func (s *scenario) failed(what string, err error) bool {
 func (s *scenario) note(what string) { s.t.Log(time.Now().Format("15:04:05.000"), what) }
 
 func (s *scenario) step() {
-	switch n := s.random.IntN(12); {
+	switch n := s.random.IntN(13); {
 	case len(s.running) < 2, n < 4 && len(s.running) < maxWorkers:
 		s.join()
 	case n < 6:
@@ -149,11 +154,26 @@ func (s *scenario) step() {
 		s.note("leaders and coordinators move")
 		s.cluster.Kfake().ShufflePartitionLeaders()
 		s.cluster.Kfake().RehashCoordinators()
+		if s.isolated != nil {
+			s.isolated.MoveLeaders()
+		}
 	case n < 11:
 		s.note("all connections close")
 		s.cluster.Faults().Kill("*")
-	default:
+	case n < 12:
 		s.expireHistory()
+	default:
+		s.isolate()
+	}
+}
+
+// isolate cuts one of three brokers off from the controller, for the rest of the run.
+func (s *scenario) isolate() {
+	if s.isolated == nil && len(s.cluster.Addrs()) == 3 {
+		node := s.random.Int32N(2)
+		s.note(fmt.Sprintf("broker %d loses the controller", node))
+		s.isolated = testenv.Isolate(s.t, s.cluster, node)
+		s.isolated.Fence()
 	}
 }
 

@@ -142,6 +142,7 @@ func New(ctx context.Context, config Config) *Fetcher {
 // Start starts the background checks of metadata, rejected offsets, elections, end offsets and memory.
 func (f *Fetcher) Start() {
 	f.background(f.watchMetadata)
+	f.background(f.crossCheckMetadata)
 	f.background(f.watchOffsets)
 	f.background(f.watchElections)
 	f.background(f.watchEnds)

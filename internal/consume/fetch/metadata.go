@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
@@ -38,7 +40,7 @@ func (f *Fetcher) watchMetadata(ctx context.Context) {
 	timer := time.NewTimer(f.config.WatchInterval)
 	defer timer.Stop()
 	backoff := kafka.Backoff{Min: minRefreshPause, Max: maxRefreshPause}
-	shrunk := shrunkTopics{}
+	shrunk, began := shrunkTopics{}, time.Now()
 	for {
 		select {
 		case <-ctx.Done():
@@ -53,11 +55,43 @@ func (f *Fetcher) watchMetadata(ctx context.Context) {
 		if !f.updateMetadata(ctx, shrunk) {
 			next = min(next, f.config.RetryBackoffMax)
 		}
+		if time.Since(began) < kafka.TopicGrace && f.lacksTopic() {
+			f.RefreshMetadata()
+		}
 		clock.Sleep(ctx, backoff.Next())
 		if len(f.refreshes) == 0 {
 			backoff.Reset()
 		}
 		timer.Reset(next)
+	}
+}
+
+// lacksTopic reports whether a watched topic is unknown to the brokers.
+func (f *Fetcher) lacksTopic() bool {
+	names, known := f.config.Hooks.Topics()
+	return slices.ContainsFunc(names, func(name string) bool { return errors.Is(known[name].Err, kafka.ErrUnknownTopic) })
+}
+
+// maxCrossCheckInterval is short enough for the client to keep its connection to the second broker.
+const maxCrossCheckInterval = time.Minute
+
+// crossCheckMetadata compares the metadata with a second broker's every WatchInterval. It runs apart from
+// watchMetadata, so that a silent broker delays no refresh.
+func (f *Fetcher) crossCheckMetadata(ctx context.Context) {
+	for {
+		next := min(f.config.WatchInterval, maxCrossCheckInterval)
+		if f.config.ScaleWatchInterval {
+			next = ScaledInterval(next, f.watchedPartitions())
+		}
+		clock.Sleep(ctx, next-rand.N(next/10+1)) // consumers that ask at the same instant need a connection each
+		if ctx.Err() != nil {
+			return
+		}
+		names, known := f.config.Hooks.Topics()
+		existing := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return len(known[name].Partitions) == 0 })
+		if f.config.Client.CrossCheck(ctx, existing...) {
+			f.RefreshMetadata()
+		}
 	}
 }
 

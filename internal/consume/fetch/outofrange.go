@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -84,7 +86,13 @@ func (f *Fetcher) watchOffsets(ctx context.Context) {
 		case <-f.rejections:
 		}
 		report := f.reporter("range", "cannot check out-of-range offsets", limit.Max+f.config.RetryBackoffMax)
-		if err := limit.Try(kafka.OnDelay(ctx, report), f.checkOffsets); err != nil && ctx.Err() == nil {
+		var checked []checkedOffset
+		err := limit.Try(kafka.OnDelay(ctx, report), func(ctx context.Context) (err error) {
+			checked, err = f.checkOffsets(ctx)
+			return err
+		})
+		f.resetOffsets(ctx, checked)
+		if err != nil && ctx.Err() == nil {
 			report(err)
 			retry.Reset(backoff.Next())
 			continue
@@ -94,11 +102,18 @@ func (f *Fetcher) watchOffsets(ctx context.Context) {
 	}
 }
 
-// checkOffsets compares each rejected offset with its partition's range, and resets it if decideReset says so.
-func (f *Fetcher) checkOffsets(ctx context.Context) error {
+// checkedOffset is a rejected offset with the range that its leader has reported since.
+type checkedOffset struct {
+	suspect suspectOffset
+	check   offsetCheck
+}
+
+// checkOffsets asks for the range of each partition whose offset was rejected. The error is about those
+// that the result lacks.
+func (f *Fetcher) checkOffsets(ctx context.Context) (checked []checkedOffset, err error) {
 	suspects := f.uncheckedOffsets()
 	if len(suspects) == 0 {
-		return nil
+		return nil, nil
 	}
 	bounds := []int64{sarama.OffsetOldest, sarama.OffsetNewest}
 	if f.config.ReadCommitted {
@@ -121,12 +136,33 @@ func (f *Fetcher) checkOffsets(ctx context.Context) error {
 			continue
 		}
 		leader, _ := client.Leader(s.p.topic, s.p.id)
-		f.resetOffset(&s, offsetCheck{
+		checked = append(checked, checkedOffset{s, offsetCheck{
 			offset: s.offset, committed: s.p.Position(), read: s.p.inheritedEnd(), divergesAt: s.divergesAt,
 			start: start.Offset, end: end.Offset, latest: latest.Offset, sameLeader: leader.LeaderEpoch == s.epoch,
-		})
+		}})
 	}
-	return failed.Err()
+	return checked, failed.Err()
+}
+
+// resetOffsets acts on the checks, unless a second broker shows that they rest on outdated metadata. A
+// leader that does not know it was replaced rejects every offset that the group has reached since.
+func (f *Fetcher) resetOffsets(ctx context.Context, checked []checkedOffset) {
+	doubted := map[string]bool{}
+	for _, c := range checked {
+		if finding := c.check.finding(); finding != offsetUnknown && finding != offsetBelowStart {
+			doubted[c.suspect.p.topic] = true
+		}
+	}
+	if len(doubted) > 0 && f.config.Client.CrossCheck(ctx, slices.Sorted(maps.Keys(doubted))...) {
+		f.RefreshMetadata()
+		return
+	}
+	for _, c := range checked {
+		// The metadata can also have been corrected during the cross-check.
+		leader, _ := f.config.Client.Leader(c.suspect.p.topic, c.suspect.p.id)
+		c.check.sameLeader = c.check.sameLeader && leader.LeaderEpoch == c.suspect.epoch && ctx.Err() == nil
+		f.resetOffset(&c.suspect, c.check)
+	}
 }
 
 // resetOffset acts on one check.

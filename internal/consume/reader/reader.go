@@ -28,9 +28,6 @@ const (
 	FirstOffset int64 = -2
 )
 
-// topicGrace is how long an unknown topic is retried, in case it has just been created.
-const topicGrace = time.Second
-
 // Format builds the application's messages and errors. It is called with the Reader's lock held.
 type Format[M any] interface {
 	// Take decodes the next messages of buffer: a batch if many is set, and otherwise a few.
@@ -151,7 +148,7 @@ func (r *Reader[M]) SetOffset(ctx context.Context, offset int64) error {
 	case offset == LastOffset:
 		ctx, release := r.client.Hold(ctx)
 		defer release()
-		end, err := r.listOffset(ctx, LastOffset, nil)
+		end, err := r.seekTarget(ctx, LastOffset)
 		if err != nil {
 			return err
 		}
@@ -166,11 +163,21 @@ func (r *Reader[M]) SetOffset(ctx context.Context, offset int64) error {
 func (r *Reader[M]) SetOffsetAt(ctx context.Context, t time.Time) error {
 	ctx, release := r.client.Hold(ctx)
 	defer release()
-	offset, err := r.listOffset(ctx, max(t.UnixMilli(), 0), nil)
+	offset, err := r.seekTarget(ctx, max(t.UnixMilli(), 0))
 	if err != nil {
 		return err
 	}
 	return r.seek(offset, offset, r.config.OnOutOfRange)
+}
+
+// seekTarget is listOffset for a seek, which a replaced leader would send back to the end that it last knew.
+func (r *Reader[M]) seekTarget(ctx context.Context, at int64) (int64, error) {
+	if r.client.CrossCheck(ctx, r.config.Topic) {
+		if _, err := r.client.Topics(ctx, r.config.Topic); err != nil {
+			return 0, fmt.Errorf("marshal: cannot list offsets of %s/%d: %w", r.config.Topic, r.id, err)
+		}
+	}
+	return r.listOffset(ctx, at, nil)
 }
 
 // seek is moveTo for the application. Offset returns requested until the next message.
@@ -283,7 +290,7 @@ func (r *Reader[M]) retry(ctx context.Context, request func(context.Context) err
 		err := request(ctx)
 		again := kafka.Retriable(err)
 		if errors.Is(err, kafka.ErrUnknownTopic) {
-			again = time.Since(began) < topicGrace
+			again = time.Since(began) < kafka.TopicGrace
 		}
 		if !again {
 			return err

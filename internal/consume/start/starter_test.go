@@ -122,6 +122,8 @@ func (f *fake) EpochEnds(_ context.Context, parts []kafka.FetchPart) []kafka.Epo
 	return []kafka.EpochEnd{{EpochEnd: end, Err: f.epochEnd.Err}}
 }
 
+func (*fake) CrossCheck(context.Context, ...string) bool { return false }
+
 func (*fake) OffsetsOrEnd(context.Context, []kafka.OffsetQuery) []kafka.OffsetResult {
 	return []kafka.OffsetResult{{Offset: policyOffset}}
 }

@@ -54,10 +54,15 @@ func OldTopicError(w *lease.World, k lease.Key, nameOf func(lease.InstanceID) st
 // per topic.
 func (c *Starter) confirm(ctx context.Context, s *start, asked map[string]error) error {
 	err, done := asked[s.Key.Topic]
-	if !done {
-		err = ConfirmTopicID(ctx, c.config.Client, s.Key, s.TopicID)
-		asked[s.Key.Topic] = err
+	if done {
+		return err
 	}
+	if c.config.Client.CrossCheck(ctx, s.Key.Topic) { // a leader that is cut off still serves a deleted topic
+		err = fmt.Errorf("the metadata of topic %s is outdated", s.Key.Topic)
+	} else {
+		err = ConfirmTopicID(ctx, c.config.Client, s.Key, s.TopicID)
+	}
+	asked[s.Key.Topic] = err
 	return err
 }
 

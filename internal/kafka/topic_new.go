@@ -1,0 +1,26 @@
+package kafka
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/IBM/sarama"
+)
+
+// TopicGrace is how long an unknown topic is asked for again, in case it has just been created
+// through another broker.
+const TopicGrace = time.Second
+
+// AllowForNewTopic calls lookUp, and repeats that for TopicGrace while a broker reports an unknown topic.
+// It returns the last error of lookUp, unless that only says that ctx has ended.
+func AllowForNewTopic(ctx context.Context, lookUp func() error) error {
+	var backoff Backoff
+	began, err := time.Now(), lookUp()
+	for errors.Is(err, sarama.ErrUnknownTopicOrPartition) && time.Since(began) < TopicGrace && backoff.Wait(ctx) == nil {
+		if next := lookUp(); ctx.Err() == nil || !outOfTime(next) {
+			err = next
+		}
+	}
+	return err
+}

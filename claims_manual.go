@@ -31,7 +31,8 @@ import (
 // Claim blocks until the claim is granted and its start offset is known, or ctx ends. It returns a
 // *ClaimedError at once if another member holds a conflicting claim, ErrOwnedByConsumer if a
 // Consumer of this Marshaler does, and ErrTerminated after Terminate. Claiming the same partition
-// again returns the same *Claim.
+// again returns the same *Claim. If the topic is unknown, Claim asks again for about a second
+// before it fails, in case the topic has just been created.
 //
 // The claim is lost if this process is evicted, a Seek moves the offset, or the topic is re-created.
 // Its Context then ends with ErrClaimLost, and the caller must claim again.
@@ -47,7 +48,11 @@ func (m *Marshaler) Claim(ctx context.Context, topic string, partition int32) (*
 	if err := m.checkTopics([]string{topic}); err != nil {
 		return nil, err
 	}
-	known, err := m.topicWith(ctx, key)
+	var known kafka.Topic
+	err := kafka.AllowForNewTopic(ctx, func() (err error) {
+		known, err = m.topicWith(ctx, key)
+		return err
+	})
 	if err != nil {
 		return nil, fmt.Errorf("marshal: claiming %s: %w", problems.KeyName(key), err)
 	}

@@ -75,6 +75,9 @@ func Dial(name string, brokers []string, options ...Option) (*KafkaCluster, erro
 // It retries unreachable brokers until ctx is done. It fails immediately on an invalid argument, an
 // unsafe coordination topic or [ErrAuthentication], and returns [ErrAuthorization] if an ACL is
 // missing. An error says what was tried, and leaves no connection or goroutine behind.
+//
+// A request that describes, creates or grows the topic is not repeated while it is pending. If the
+// topic's settings take over 5 s to arrive, DialContext warns and continues without checking them.
 func DialContext(ctx context.Context, name string, brokers []string, options ...Option) (*KafkaCluster, error) {
 	if ctx == nil {
 		return nil, ErrNilContext

@@ -14,7 +14,7 @@ import (
 // [Marshaler.Healthy] reports a problem that a restart can fix: [ErrStalled] or [ErrTerminated].
 // Otherwise it responds with 200, even during a Kafka outage. A partition that is paused at MaxInFlight
 // does not count, because its handler may only be slow. Set [ConsumerOptions.StallTimeout] to detect a
-// hung handler.
+// hung handler, or an application that has stopped reading.
 func (m *Marshaler) LivenessHandler() http.Handler { return m.probe(ErrStalled, ErrTerminated) }
 
 // ReadinessHandler returns a handler for a readiness probe. It responds with 200 while the member

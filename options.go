@@ -64,7 +64,8 @@ type settings struct {
 //
 // The timeouts decide when a request fails. ReadTimeout limits silence, not the total time of a
 // response. They do not delay failover: after 2 s without a response, Marshal also tries another
-// connection and checks for a new leader.
+// connection and checks for a new leader. The exception is a request that describes, creates or grows
+// the coordination topic. It stays pending for 10 minutes, and is not repeated meanwhile.
 //
 // A ClientID other than sarama's default replaces Dial's name as the client.id. With a RackID and a
 // replica.selector.class on the brokers, each partition is fetched from the replica that its leader
@@ -191,7 +192,7 @@ const (
 	// ResetToEarliest resumes at the oldest record. It is the default.
 	ResetToEarliest OutOfRange = iota
 	// ResetToLatest resumes after the newest record, or at the last stable offset with
-	// ReadCommitted.
+	// ReadCommitted. It passes over the messages that the partition still has.
 	ResetToLatest
 	// FailOutOfRange stops the partition and keeps reporting a [*PartitionError] until its offset
 	// is set. Either call [Consumer.Seek], or stop every process of the group, run
@@ -363,6 +364,7 @@ type ConsumerOptions struct {
 	// Defaults to 0, which only logs a warning after 20 s and then every minute.
 	StallTimeout time.Duration
 	// WatchInterval is how often topic metadata is refreshed to find new topics and partitions. It
+	// is compared with a second broker's as often, in case the first has lost its controller. It
 	// must be between 10 ms and 1 hour.
 	//
 	// Defaults to 10 s.

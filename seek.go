@@ -80,10 +80,14 @@ func (m *Marshaler) seek(ctx context.Context, caller *Consumer, topic string, pa
 	c := m.consumerOf(topic)
 	m.group.mu.Unlock()
 	stable := offset == sarama.OffsetNewest && c != nil && c.readsCommitted()
-	bounds := m.cluster.client.Offsets(ctx, []kafka.OffsetQuery{
+	queries := []kafka.OffsetQuery{
 		{Topic: topic, Partition: partition, At: sarama.OffsetOldest},
 		{Topic: topic, Partition: partition, At: sarama.OffsetNewest, ReadCommitted: stable},
-	})
+	}
+	bounds := m.cluster.client.Offsets(ctx, queries)
+	if end := bounds[1]; end.Err == nil && (offset == sarama.OffsetNewest || offset > end.Offset) {
+		bounds = m.cluster.client.OffsetsOrEnd(ctx, queries) // the end decides, so a second broker must confirm the leader
+	}
 	if err := errors.Join(bounds[0].Err, bounds[1].Err); err != nil {
 		return fmt.Errorf("marshal: seek %s/%d: %w", topic, partition, err)
 	}
@@ -149,7 +153,6 @@ func (m *Marshaler) seekMetadata(ctx context.Context, name string) (kafka.Topic,
 	if m.Terminated() {
 		return kafka.Topic{}, ErrTerminated
 	}
-	m.cluster.client.CrossCheck(ctx, name) // a replaced leader would report the end that it last knew
 	topics, err := m.cluster.client.Topics(ctx, name)
 	if err = errors.Join(err, topics[name].Err); err != nil {
 		return kafka.Topic{}, fmt.Errorf("marshal: seek %s: %w", name, err)

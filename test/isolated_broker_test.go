@@ -218,6 +218,26 @@ func TestSeekThroughAnIsolatedBrokerFindsTheRealEnd(t *testing.T) {
 	}
 }
 
+func TestNewGroupThatStartsAtAnIsolatedBrokerFindsTheRealEnd(t *testing.T) {
+	for _, start := range []string{"StartLatest", "StartAt"} {
+		simulateSubtest(t, start, func(t *testing.T) {
+			e := newIsolationEnv(t, "")
+			e.isolate()
+			e.ProduceNumbered("t", 1, 10, 10)
+			time.Sleep(time.Second)
+			o := marshal.ConsumerOptions{StartOffset: marshal.StartLatest}
+			if start == "StartAt" {
+				o.StartOffset = marshal.StartAt(time.Now())
+			}
+			k := collect(t, e.consume(e.join("a"), o, "t"))
+			time.Sleep(time.Second)
+			e.ProduceNumbered("t", 1, 20, 1)
+			time.Sleep(time.Second)
+			assert.Equal(t, []int64{20}, k.offsets("t", 0))
+		})
+	}
+}
+
 // The isolated broker names either itself, and then does not respond, or a former leader that refuses at once.
 func TestOutputsAndHeartbeatsFindALeaderThatAnIsolatedBrokerDoesNotKnow(t *testing.T) {
 	for topic, partition := range map[string]int32{"out": 0, marshal.MarshalTopic: lease.ShardOf(testGroup)} {
@@ -364,6 +384,10 @@ func TestOffsetIsResetAlthoughNoSecondBrokerResponds(t *testing.T) {
 			began := time.Now()
 			require.NoError(t, r.SetOffset(marshal.LastOffset))
 			assert.Zero(t, time.Since(began), "the client waits only once for each broker")
+
+			before := memnet.Of(t).Dials()
+			time.Sleep(10 * time.Minute)
+			assert.Less(t, memnet.Of(t).Dials()-before, 30, "it dials them more and more rarely")
 		})
 	}
 }

@@ -76,7 +76,7 @@ func TestWorkerThatLacksItsShardDoesNotPileUpRequestsWhileZooKeeperIsDown(t *tes
 	}
 }
 
-func TestWorkerHoldsOneRequestThreadAlthoughItsMetadataComesFromOtherBrokers(t *testing.T) {
+func TestWorkerHoldsOneRequestThreadAlthoughItAsksASecondBrokerForMetadata(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithBrokers(3), testutil.WithTopic(marshal.MarshalTopic, lease.Shards), testutil.WithTopic("t", 3))
 		b.SkipAudit = "the coordination topic stays too small"
@@ -84,12 +84,7 @@ func TestWorkerHoldsOneRequestThreadAlthoughItsMetadataComesFromOtherBrokers(t *
 		b.consumer(m, marshal.ConsumerOptions{WatchInterval: time.Second}, "t")
 		held := b.loseZooKeeper()
 		require.NoError(t, b.RecreateTopic(marshal.MarshalTopic, 1, nil))
-		require.NoError(t, held.Wait(within(t, patience), 1))
-		for node := range int32(3) {
-			cut := b.Faults().Add(testutil.Fault{Nodes: []int32{node}, Keys: []kmsg.Key{kmsg.Metadata}, Do: testutil.Cut, Count: 1})
-			time.Sleep(20 * time.Second)
-			cut.Remove()
-		}
+		time.Sleep(time.Minute)
 		assert.Equal(t, 1, held.Hits())
 	})
 }

@@ -39,25 +39,15 @@ func (c *Client) sendToController(ctx context.Context, req kmsg.Request, lo, hi 
 	return c.sendAdmin(ctx, addr, req, lo, hi)
 }
 
-// sendDescribe sends a DescribeConfigs request to any broker with sendAdmin. While one is pending, the
-// next goes to the same broker, so that the client holds only one thread in the whole cluster.
+// sendDescribe sends a DescribeConfigs request with sendAdmin, to a broker that responds. That is the home
+// broker while it works, so a request that is pending there is not repeated at the others.
 func (c *Client) sendDescribe(ctx context.Context, req *kmsg.DescribeConfigsRequest) (kmsg.Response, error) {
-	var addr string
-	if pending := c.describingAt.Swap(nil); pending != nil {
-		addr = *pending
-	} else {
-		n, err := c.newSearch().acquire(ctx, provenNow())
-		if err != nil {
-			return nil, err
-		}
-		addr = n.addr
-		n.pool.release(n)
+	n, err := c.newSearch().acquire(ctx, need{})
+	if err != nil {
+		return nil, err
 	}
-	resp, err := c.sendAdmin(ctx, addr, req, 0, 4)
-	if errors.Is(err, errPending) || errors.Is(err, errInterrupted) {
-		c.describingAt.Store(&addr)
-	}
-	return resp, err
+	n.pool.release(n)
+	return c.sendAdmin(ctx, n.addr, req, 0, 4)
 }
 
 // sendAdmin sends a request to the broker at addr, or waits for an equal one that is pending there. It returns

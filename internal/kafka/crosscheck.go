@@ -14,15 +14,15 @@ import (
 // so it has to compare that broker's view with another's. The other view is used only if it proves to be
 // the current one, because the other broker may just as well be the one that is cut off.
 
-// maxCrossChecked is the most brokers that one cross-check tries: two to compare, a third to
-// decide between them, and a spare.
-const maxCrossChecked = 4
+// maxWitnesses is the most brokers that one cross-check tries besides the home: one to compare, one to
+// confirm a difference, and a spare.
+const maxWitnesses = 3
 
 // CrossCheck asks a second broker about the cluster and some topics. If the home broker is behind, later
 // metadata requests go to one that is not. CrossCheck reports whether the cached metadata of the topics
 // is outdated, in which case the caller should call Topics.
 //
-// It usually takes one request. It returns false if too few brokers respond in time, and uses at most
+// It usually takes one request. It keeps the home if too few brokers respond in time, and uses at most
 // half of the time that ctx has left.
 func (c *Client) CrossCheck(ctx context.Context, topics ...string) (outdated bool) {
 	ctx, done := c.Hold(OnDelay(ctx, func(error) {})) // the caller does not depend on these brokers
@@ -32,25 +32,35 @@ func (c *Client) CrossCheck(ctx context.Context, topics ...string) (outdated boo
 		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
 		defer cancel()
 	}
-	cached := c.cachedView(topics)
-	var views []view
-	for _, addr := range c.brokersToCompare(cached) {
+	home := c.cachedView(topics)
+	var dissenting []view
+	for _, addr := range c.witnesses(home) {
 		v, ok := c.viewAt(ctx, addr, topics)
 		if !ok {
 			continue
 		}
-		// A bootstrap address that is not listed can lead to the very broker that has just responded.
-		if len(views) == 0 && cached.lists(cached.addr) && v.equal(cached) {
-			c.keepWitness(addr)
-			return false
+		if !v.equal(home) && len(dissenting) == 0 { // the cache may just be older than the home's view
+			if home, ok = c.viewAt(ctx, home.addr, topics); !ok {
+				return c.cacheDiffers(v, topics)
+			}
 		}
-		views = append(views, v)
-		if current, decided := mostCurrent(views); decided {
-			c.follow(current, views)
-			return !current.sameTopics(c.cachedView(topics))
+		switch {
+		case v.equal(home) && !home.lists(home.addr):
+			// A bootstrap address can lead to the very broker that has just responded, so that proves nothing.
+			c.moveHome(v)
+			home = v
+		case v.equal(home):
+			c.keepWitness(addr, dissenting)
+			return c.cacheDiffers(v, topics)
+		case v.supersedes(home, slices.ContainsFunc(dissenting, v.equal)):
+			c.moveHome(v)
+			c.disregard(home, v)
+			return c.cacheDiffers(v, topics)
+		default:
+			dissenting = append(dissenting, v)
 		}
 	}
-	return false
+	return c.cacheDiffers(home, topics)
 }
 
 // lookups counts the recent metadata requests.
@@ -101,29 +111,30 @@ func (c *Client) cachedView(topics []string) view {
 	return v
 }
 
-// brokersToCompare returns the addresses to ask, in order: another broker, the home broker, and further ones.
-// It starts with the same broker each time, so that a healthy cluster costs only one more connection.
-func (c *Client) brokersToCompare(cached view) []string {
+func (c *Client) cacheDiffers(v view, topics []string) bool {
+	return !v.sameTopics(c.cachedView(topics))
+}
+
+// witnesses returns the listed brokers to compare with the home. It starts with the same one each time, so that
+// a healthy cluster costs only one more connection.
+func (c *Client) witnesses(home view) []string {
+	if len(slices.Compact(slices.Sorted(maps.Values(home.brokers)))) < 2 { // one broker, or a proxy for all
+		return nil
+	}
 	c.mu.Lock()
 	witness := c.witness
 	c.mu.Unlock()
 	var addrs []string
 	for _, p := range c.candidates() {
 		switch {
-		case p.addr == cached.addr || !cached.lists(p.addr):
+		case p.addr == home.addr || !home.lists(p.addr):
 		case p.addr == witness && p.reachability() == connected:
 			addrs = slices.Insert(addrs, 0, p.addr)
 		default:
 			addrs = append(addrs, p.addr)
 		}
 	}
-	if len(addrs) > 0 && cached.lists(cached.addr) {
-		addrs = slices.Insert(addrs, 1, cached.addr)
-	}
-	if len(addrs) < 2 {
-		return nil
-	}
-	return addrs[:min(len(addrs), maxCrossChecked)]
+	return addrs[:min(len(addrs), maxWitnesses)]
 }
 
 // viewAt asks one broker for its view, and reports whether it has responded.
@@ -133,7 +144,7 @@ func (c *Client) viewAt(ctx context.Context, addr string, topics []string) (view
 		p.release(n)
 	} else if p.reachability() >= failing {
 		// The client may be unable to reach this broker at all, so no caller waits for it twice.
-		p.dialAhead(1)
+		p.probe()
 		return view{}, false
 	}
 	resp, err := c.requestPromptly(ctx, p, metadataRequest(topics))
@@ -171,40 +182,53 @@ func (c *Client) requestPromptly(ctx context.Context, p *pool, req *kmsg.Metadat
 	return metadata, err
 }
 
-func (c *Client) keepWitness(addr string) {
+// probe dials a failing broker in the background, more rarely the longer it has been failing.
+func (p *pool) probe() {
+	p.mu.Lock()
+	due := time.Since(p.probedAt) >= min(time.Since(p.failingAt)/2, maxIdle)
+	if due {
+		p.probedAt = time.Now()
+	}
+	p.mu.Unlock()
+	if due {
+		p.dialAhead(1)
+	}
+}
+
+// keepWitness notes a broker that agrees with the home, and those before it that did not.
+func (c *Client) keepWitness(addr string, dissenting []view) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.witness = addr
+	if len(dissenting) > 0 {
+		c.avoided = dissenting[0].addr
+	}
 }
 
-// follow directs metadata requests to a broker that has the current view, and away from those that do not.
-func (c *Client) follow(current view, views []view) {
+// moveHome directs metadata requests to the broker that has reported v. It closes the idle connections to a
+// former home that v does not list, which would otherwise make that the first choice again.
+func (c *Client) moveHome(v view) {
 	c.mu.Lock()
-	previous := c.home
-	if !slices.ContainsFunc(views, func(v view) bool { return v.addr == previous && v.equal(current) }) {
-		c.home = current.addr
-	}
-	c.witness = ""
-	for _, v := range views {
-		switch {
-		case !v.equal(current):
-			c.avoided = v.addr
-		case v.addr != c.home:
-			c.witness = v.addr
-		}
-	}
-	if c.avoided == c.home {
+	former := c.home
+	c.home = v.addr
+	if c.avoided == v.addr {
 		c.avoided = ""
 	}
-	// Topics must not ask a fenced leader whether a topic is really gone or re-created.
-	c.brokers = maps.Clone(current.brokers)
+	c.mu.Unlock()
+	if !v.lists(former) {
+		c.pool(former).expire(time.Now())
+	}
+}
+
+// disregard keeps Topics from defending what an outdated broker has put into the cache.
+func (c *Client) disregard(outdated, current view) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.avoided = outdated.addr
+	c.brokers = maps.Clone(current.brokers) // a fenced leader still serves a deleted topic, so it must not be asked
 	for name, t := range current.topics {
 		if t.ID == [16]byte{} { // lower leader epochs are then those of a re-created topic
 			c.staleSince[name] = time.Now().Add(-staleLimitWithoutID)
 		}
-	}
-	c.mu.Unlock()
-	if !current.lists(previous) {
-		c.pool(previous).expire(time.Now())
 	}
 }

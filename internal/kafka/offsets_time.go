@@ -7,9 +7,31 @@ import (
 	"github.com/IBM/sarama"
 )
 
-// OffsetsOrEnd is like Offsets, but returns the end of a partition that has no record at or after
-// the given time. It reads the end first, so that a record written in between is not skipped.
+// OffsetsOrEnd is like Offsets, for a caller that will read from the results. It returns the end of a partition
+// that has no record at or after the given time. It cross-checks the leader that has reported an end,
+// because one that does not know it was replaced reports an old one.
 func (c *Client) OffsetsOrEnd(ctx context.Context, queries []OffsetQuery) []OffsetResult {
+	topics := make([]string, len(queries))
+	for i, q := range queries {
+		topics[i] = q.Topic
+	}
+	topics = slices.Compact(slices.Sorted(slices.Values(topics)))
+	before := c.cachedView(topics)
+	results, anyEnd := c.listOffsetsOrEnd(ctx, queries)
+	if !anyEnd {
+		return results
+	}
+	if c.CrossCheck(ctx, topics...) {
+		_, _ = c.Topics(ctx, topics...) // it fails only for reasons that fail the queries too
+	} else if !c.cacheDiffers(before, topics) { // another caller may have corrected it meanwhile
+		return results
+	}
+	results, _ = c.listOffsetsOrEnd(ctx, queries)
+	return results
+}
+
+// listOffsetsOrEnd reads the ends first, so that a record written before the search by time is not skipped.
+func (c *Client) listOffsetsOrEnd(ctx context.Context, queries []OffsetQuery) (results []OffsetResult, anyEnd bool) {
 	ends := slices.Clone(queries)
 	var byTime []OffsetQuery
 	var index []int
@@ -19,11 +41,14 @@ func (c *Client) OffsetsOrEnd(ctx context.Context, queries []OffsetQuery) []Offs
 			byTime, index = append(byTime, q), append(index, i)
 		}
 	}
-	results := c.Offsets(ctx, ends)
+	results = c.Offsets(ctx, ends)
 	for i, result := range c.Offsets(ctx, byTime) {
 		if result.Err != nil || result.Offset >= 0 {
-			results[index[i]] = result
+			results[index[i]], ends[index[i]] = result, byTime[i]
 		}
 	}
-	return results
+	for i, q := range ends {
+		anyEnd = anyEnd || q.At == sarama.OffsetNewest && results[i].Err == nil
+	}
+	return results, anyEnd
 }

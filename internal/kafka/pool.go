@@ -39,6 +39,7 @@ type pool struct {
 	dialTime   time.Duration  // of the latest successful dial
 	failingAt  time.Time      // when a connection broke or fell silent; zero after any success
 	rejectedAt time.Time      // start of the first dial that the broker disconnected since one succeeded
+	probedAt   time.Time      // see probe
 	latencies  map[int16]latency
 
 	distrustedAt    time.Time     // when a connection last became suspect

@@ -15,7 +15,7 @@ const TopicGrace = time.Second
 // AllowForNewTopic calls lookUp, and repeats that for TopicGrace while a broker reports an unknown topic.
 // It returns the last error of lookUp, unless that only says that ctx has ended.
 func AllowForNewTopic(ctx context.Context, lookUp func() error) error {
-	var backoff Backoff
+	backoff := Backoff{Min: TopicGrace / 10, Max: TopicGrace / 3}
 	began, err := time.Now(), lookUp()
 	for errors.Is(err, sarama.ErrUnknownTopicOrPartition) && time.Since(began) < TopicGrace && backoff.Wait(ctx) == nil {
 		if next := lookUp(); ctx.Err() == nil || !outOfTime(next) {

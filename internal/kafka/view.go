@@ -12,25 +12,40 @@ type view struct {
 	topics  map[string]Topic // by name; a topic that is missing or has an error is left out
 }
 
-// mostCurrent returns a view that another one confirms, or that is newer than another. It returns
-// false if the views contradict each other, and nothing shows which is right.
-func mostCurrent(views []view) (view, bool) {
-	for i, b := range views {
-		for _, a := range views[:i] {
-			aIsNewer, bIsNewer := a.hasNewerLeader(b), b.hasNewerLeader(a)
-			if aIsNewer == bIsNewer {
-				// A fenced broker still lists the others, but they no longer list it.
-				aIsNewer, bIsNewer = !a.lists(b.addr), !b.lists(a.addr)
-			}
-			switch {
-			case a.equal(b), aIsNewer && !bIsNewer:
-				return a, true
-			case bIsNewer && !aIsNewer:
-				return b, true
-			}
+// supersedes reports whether the client should leave its home broker for the one that has reported v, which
+// differs from the home's view. confirmed says that a third broker has reported the same as v.
+func (v view) supersedes(home view, confirmed bool) bool {
+	switch {
+	case home.hasNewerLeader(v):
+		return false
+	case v.hasNewerLeader(home):
+		return true
+	case !home.lists(v.addr): // it is fenced
+		return false
+	case !confirmed && len(v.brokers) > 1: // any other difference could be its own mistake
+		return false
+	}
+	// Two brokers can lag together. So they may take something back only if they know that a broker was fenced.
+	return v.lacksBrokerOf(home) || !v.takesBack(home)
+}
+
+func (v view) lacksBrokerOf(other view) bool {
+	for id := range other.brokers {
+		if _, listed := v.brokers[id]; !listed {
+			return true
 		}
 	}
-	return view{}, false
+	return false
+}
+
+// takesBack reports whether v shows a topic of other as deleted, smaller or re-created, or with an earlier leader epoch.
+func (v view) takesBack(other view) bool {
+	for name, was := range other.topics {
+		if losesPartitions(was, v.topics[name]) || hasHigherEpoch(was, v.topics[name]) {
+			return true
+		}
+	}
+	return false
 }
 
 func (v view) lists(addr string) bool {
@@ -53,14 +68,18 @@ func (v view) sameTopics(other view) bool {
 // ID, because the epochs of a re-created topic start again.
 func (v view) hasNewerLeader(other view) bool {
 	for name, t := range v.topics {
-		old := other.topics[name]
-		if t.ID != old.ID || t.ID == [16]byte{} {
-			continue
+		if old := other.topics[name]; t.ID == old.ID && t.ID != [16]byte{} && hasHigherEpoch(t, old) {
+			return true
 		}
-		for i := range min(len(t.Partitions), len(old.Partitions)) {
-			if epoch := old.Partitions[i].LeaderEpoch; epoch >= 0 && epoch < t.Partitions[i].LeaderEpoch {
-				return true
-			}
+	}
+	return false
+}
+
+// hasHigherEpoch reports whether a partition has a higher leader epoch in a than in b.
+func hasHigherEpoch(a, b Topic) bool {
+	for i := range min(len(a.Partitions), len(b.Partitions)) {
+		if epoch := b.Partitions[i].LeaderEpoch; epoch >= 0 && epoch < a.Partitions[i].LeaderEpoch { // -1 means unknown
+			return true
 		}
 	}
 	return false

@@ -37,10 +37,11 @@ func (f *Fetcher) RefreshMetadata() { clock.Notify(f.refreshes) }
 
 // watchMetadata refreshes the metadata every WatchInterval and on request.
 func (f *Fetcher) watchMetadata(ctx context.Context) {
-	timer := time.NewTimer(f.config.WatchInterval)
+	began := time.Now()
+	timer := time.NewTimer(f.allowForNewTopics(began, f.config.WatchInterval))
 	defer timer.Stop()
 	backoff := kafka.Backoff{Min: minRefreshPause, Max: maxRefreshPause}
-	shrunk, began := shrunkTopics{}, time.Now()
+	shrunk := shrunkTopics{}
 	for {
 		select {
 		case <-ctx.Done():
@@ -55,9 +56,7 @@ func (f *Fetcher) watchMetadata(ctx context.Context) {
 		if !f.updateMetadata(ctx, shrunk) {
 			next = min(next, f.config.RetryBackoffMax)
 		}
-		if time.Since(began) < kafka.TopicGrace && f.lacksTopic() {
-			f.RefreshMetadata()
-		}
+		next = f.allowForNewTopics(began, next)
 		clock.Sleep(ctx, backoff.Next())
 		if len(f.refreshes) == 0 {
 			backoff.Reset()
@@ -66,10 +65,17 @@ func (f *Fetcher) watchMetadata(ctx context.Context) {
 	}
 }
 
-// lacksTopic reports whether a watched topic is unknown to the brokers.
-func (f *Fetcher) lacksTopic() bool {
+// allowForNewTopics shortens the wait for the next refresh if a topic is unknown, but may have been created
+// through another broker just before the Fetcher began.
+func (f *Fetcher) allowForNewTopics(began time.Time, next time.Duration) time.Duration {
+	if time.Since(began) >= kafka.TopicGrace {
+		return next
+	}
 	names, known := f.config.Hooks.Topics()
-	return slices.ContainsFunc(names, func(name string) bool { return errors.Is(known[name].Err, kafka.ErrUnknownTopic) })
+	if slices.ContainsFunc(names, func(name string) bool { return errors.Is(known[name].Err, kafka.ErrUnknownTopic) }) {
+		return min(next, kafka.TopicGrace/4)
+	}
+	return next
 }
 
 // maxCrossCheckInterval is short enough for the client to keep its connection to the second broker.

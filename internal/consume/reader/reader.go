@@ -148,7 +148,7 @@ func (r *Reader[M]) SetOffset(ctx context.Context, offset int64) error {
 	case offset == LastOffset:
 		ctx, release := r.client.Hold(ctx)
 		defer release()
-		end, err := r.seekTarget(ctx, LastOffset)
+		end, err := r.listOffset(ctx, LastOffset, nil)
 		if err != nil {
 			return err
 		}
@@ -163,21 +163,11 @@ func (r *Reader[M]) SetOffset(ctx context.Context, offset int64) error {
 func (r *Reader[M]) SetOffsetAt(ctx context.Context, t time.Time) error {
 	ctx, release := r.client.Hold(ctx)
 	defer release()
-	offset, err := r.seekTarget(ctx, max(t.UnixMilli(), 0))
+	offset, err := r.listOffset(ctx, max(t.UnixMilli(), 0), nil)
 	if err != nil {
 		return err
 	}
 	return r.seek(offset, offset, r.config.OnOutOfRange)
-}
-
-// seekTarget is listOffset for a seek, which a replaced leader would send back to the end that it last knew.
-func (r *Reader[M]) seekTarget(ctx context.Context, at int64) (int64, error) {
-	if r.client.CrossCheck(ctx, r.config.Topic) {
-		if _, err := r.client.Topics(ctx, r.config.Topic); err != nil {
-			return 0, fmt.Errorf("marshal: cannot list offsets of %s/%d: %w", r.config.Topic, r.id, err)
-		}
-	}
-	return r.listOffset(ctx, at, nil)
 }
 
 // seek is moveTo for the application. Offset returns requested until the next message.
@@ -228,7 +218,7 @@ func (r *Reader[M]) ReadLag(ctx context.Context) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	end, err := r.listOffset(ctx, LastOffset, nil)
+	end, err := r.listOffsetWith(ctx, r.client.Offsets, LastOffset, nil) // a lag is not worth a request to a second broker
 	if err != nil {
 		return 0, err
 	}
@@ -261,13 +251,20 @@ func (r *Reader[M]) Close() {
 
 // listOffset resolves FirstOffset, LastOffset or a time in Unix milliseconds. It passes each
 // failed attempt to onError, unless that is nil.
-func (r *Reader[M]) listOffset(ctx context.Context, at int64, onError func(error)) (offset int64, err error) {
+func (r *Reader[M]) listOffset(ctx context.Context, at int64, onError func(error)) (int64, error) {
+	return r.listOffsetWith(ctx, r.client.OffsetsOrEnd, at, onError)
+}
+
+// offsetLookup is Offsets or OffsetsOrEnd of kafka.Client.
+type offsetLookup func(context.Context, []kafka.OffsetQuery) []kafka.OffsetResult
+
+func (r *Reader[M]) listOffsetWith(ctx context.Context, lookUp offsetLookup, at int64, onError func(error)) (offset int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, r.client.RequestTimeout())
 	defer cancel()
 	defer context.AfterFunc(r.ctx, cancel)()
 	query := kafka.OffsetQuery{Topic: r.config.Topic, Partition: r.id, At: at, ReadCommitted: r.config.Fetch.ReadCommitted}
 	err = r.retry(ctx, func(ctx context.Context) error {
-		result := r.client.OffsetsOrEnd(ctx, []kafka.OffsetQuery{query})[0]
+		result := lookUp(ctx, []kafka.OffsetQuery{query})[0]
 		offset = result.Offset
 		if result.Err != nil && onError != nil && ctx.Err() == nil {
 			onError(result.Err)

@@ -120,7 +120,6 @@ func (c *Set) ReportLoaded() (refresh bool) {
 			refresh = true
 		case len(known.Partitions) == 0:
 			c.reportMissingTopic(name)
-			refresh = true // it may just have been created through another broker
 		}
 	}
 	return refresh

@@ -391,3 +391,43 @@ func TestOffsetIsResetAlthoughNoSecondBrokerResponds(t *testing.T) {
 		})
 	}
 }
+
+// slowBystanders delays the metadata of brokers 1 and 2.
+func (e *isolationEnv) slowBystanders(d time.Duration) *testutil.ActiveFault {
+	return e.Faults().Add(testutil.Fault{Nodes: []int32{1, 2}, Keys: []kmsg.Key{kmsg.Metadata}, Do: testutil.DelayAnswers, Delay: d})
+}
+
+func TestStartLatestKeepsWhatIsWrittenWhileASecondBrokerIsAsked(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		e := newIsolationEnv(t, "")
+		e.AddPartitions("t", 2)
+		e.moveLeader("t", 1, 0)
+		m := e.join("a")
+		_, err := m.GetPartitionOffsets("t", 0) // it connects to the coordinator before that gets slow
+		require.NoError(t, err)
+		e.slowBystanders(800 * time.Millisecond)
+		k := collect(t, e.consume(m, marshal.ConsumerOptions{StartOffset: marshal.StartLatest, ClaimEntireTopic: true}, "t"))
+		time.Sleep(500 * time.Millisecond)
+		e.ProduceNumbered("t", 1, 10, 1)
+		e.moveLeader("t", 1, 1) // an election of another partition
+		m.Partitions("t")
+		time.Sleep(10 * time.Second)
+		assert.Equal(t, []int64{10}, k.offsets("t", 0))
+	})
+}
+
+// Without topic IDs, only an offset that stays out of range reveals a re-created topic.
+func TestRewindStandsIfTheLogGrowsWhileASecondBrokerIsAsked(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		e := newIsolationEnv(t, "2.7")
+		r := e.openReader(marshal.ReaderConfig{WatchInterval: time.Hour, RetryBackoffMax: 100 * time.Millisecond})
+		expectOffsets(t, r, 0, 10)
+		e.slowBystanders(1900 * time.Millisecond)
+		require.NoError(t, e.RecreateTopic("t", 1, nil))
+		e.moveLeader("t", 0, 0)
+		time.Sleep(4500 * time.Millisecond) // the rewind has been decided, and waits for the second broker
+		e.ProduceNumbered("t", 1, 0, 11)
+		time.Sleep(5 * time.Second)
+		expectOffsets(t, r, 0, 11)
+	})
+}

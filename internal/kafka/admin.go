@@ -39,8 +39,8 @@ func (c *Client) sendToController(ctx context.Context, req kmsg.Request, lo, hi 
 	return c.sendAdmin(ctx, addr, req, lo, hi)
 }
 
-// sendDescribe sends a DescribeConfigs request with sendAdmin, to a broker that responds. That is the home
-// broker while it works, so a request that is pending there is not repeated at the others.
+// sendDescribe sends a DescribeConfigs request with sendAdmin, to a broker that responds. That is normally
+// the home broker, so the next call finds the request pending there.
 func (c *Client) sendDescribe(ctx context.Context, req *kmsg.DescribeConfigsRequest) (kmsg.Response, error) {
 	n, err := c.newSearch().acquire(ctx, need{})
 	if err != nil {

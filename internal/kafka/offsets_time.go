@@ -23,11 +23,28 @@ func (c *Client) OffsetsOrEnd(ctx context.Context, queries []OffsetQuery) []Offs
 	}
 	if c.CrossCheck(ctx, topics...) {
 		_, _ = c.Topics(ctx, topics...) // it fails only for reasons that fail the queries too
-	} else if !c.cacheDiffers(before, topics) { // another caller may have corrected it meanwhile
-		return results
 	}
-	results, _ = c.listOffsetsOrEnd(ctx, queries)
+	// Another caller may have corrected the cache too. The ends of other partitions must stand, because
+	// later ones would skip what was written during the cross-check.
+	now := c.cachedView(topics)
+	var again []OffsetQuery
+	var index []int
+	for i, q := range queries {
+		if !sameLeader(before.topics[q.Topic], now.topics[q.Topic], int(q.Partition)) {
+			again, index = append(again, q), append(index, i)
+		}
+	}
+	corrected, _ := c.listOffsetsOrEnd(ctx, again)
+	for i, result := range corrected {
+		results[index[i]] = result
+	}
 	return results
+}
+
+// sameLeader reports whether a partition has the same topic ID and leader epoch in both topics.
+func sameLeader(a, b Topic, partition int) bool {
+	return a.ID == b.ID && partition >= 0 && partition < min(len(a.Partitions), len(b.Partitions)) &&
+		a.Partitions[partition].LeaderEpoch == b.Partitions[partition].LeaderEpoch
 }
 
 // listOffsetsOrEnd reads the ends first, so that a record written before the search by time is not skipped.

@@ -86,12 +86,14 @@ func (f *Fetcher) watchOffsets(ctx context.Context) {
 		case <-f.rejections:
 		}
 		report := f.reporter("range", "cannot check out-of-range offsets", limit.Max+f.config.RetryBackoffMax)
-		var checked []checkedOffset
+		var decisions []resetDecision
 		err := limit.Try(kafka.OnDelay(ctx, report), func(ctx context.Context) (err error) {
-			checked, err = f.checkOffsets(ctx)
+			decisions, err = f.checkOffsets(ctx)
 			return err
 		})
-		f.resetOffsets(ctx, checked)
+		for _, d := range f.confirmLeaders(ctx, decisions) {
+			f.resetOffset(d)
+		}
 		if err != nil && ctx.Err() == nil {
 			report(err)
 			retry.Reset(backoff.Next())
@@ -102,15 +104,17 @@ func (f *Fetcher) watchOffsets(ctx context.Context) {
 	}
 }
 
-// checkedOffset is a rejected offset with the range that its leader has reported since.
-type checkedOffset struct {
-	suspect suspectOffset
+// resetDecision is what decideReset has made of one check.
+type resetDecision struct {
+	suspect *suspectOffset
 	check   offsetCheck
+	action  resetAction
+	to      int64
 }
 
-// checkOffsets asks for the range of each partition whose offset was rejected. The error is about those
-// that the result lacks.
-func (f *Fetcher) checkOffsets(ctx context.Context) (checked []checkedOffset, err error) {
+// checkOffsets compares each rejected offset with its partition's range, and decides what to do. The error
+// is about the partitions that could not be checked.
+func (f *Fetcher) checkOffsets(ctx context.Context) (decisions []resetDecision, err error) {
 	suspects := f.uncheckedOffsets()
 	if len(suspects) == 0 {
 		return nil, nil
@@ -136,45 +140,51 @@ func (f *Fetcher) checkOffsets(ctx context.Context) (checked []checkedOffset, er
 			continue
 		}
 		leader, _ := client.Leader(s.p.topic, s.p.id)
-		checked = append(checked, checkedOffset{s, offsetCheck{
+		check := offsetCheck{
 			offset: s.offset, committed: s.p.Position(), read: s.p.inheritedEnd(), divergesAt: s.divergesAt,
 			start: start.Offset, end: end.Offset, latest: latest.Offset, sameLeader: leader.LeaderEpoch == s.epoch,
-		}})
-	}
-	return checked, failed.Err()
-}
-
-// resetOffsets acts on the checks, unless a second broker shows that they rest on outdated metadata. A
-// leader that does not know it was replaced rejects every offset that the group has reached since.
-func (f *Fetcher) resetOffsets(ctx context.Context, checked []checkedOffset) {
-	doubted := map[string]bool{}
-	for _, c := range checked {
-		if finding := c.check.finding(); finding != offsetUnknown && finding != offsetBelowStart {
-			doubted[c.suspect.p.topic] = true
+		}
+		if evidence, ok := f.recordCheck(&s, check, f.config.Clock.Mono()); ok {
+			action, to := decideReset(check, evidence, s.p.owner.ResetPolicy())
+			decisions = append(decisions, resetDecision{&s, check, action, to})
 		}
 	}
-	if len(doubted) > 0 && f.config.Client.CrossCheck(ctx, slices.Sorted(maps.Keys(doubted))...) {
-		f.RefreshMetadata()
-		return
-	}
-	for _, c := range checked {
-		// The metadata can also have been corrected during the cross-check.
-		leader, _ := f.config.Client.Leader(c.suspect.p.topic, c.suspect.p.id)
-		c.check.sameLeader = c.check.sameLeader && leader.LeaderEpoch == c.suspect.epoch && ctx.Err() == nil
-		f.resetOffset(&c.suspect, c.check)
-	}
+	return decisions, failed.Err()
 }
 
-// resetOffset acts on one check.
-func (f *Fetcher) resetOffset(s *suspectOffset, check offsetCheck) {
-	p, now := s.p, f.config.Clock.Mono()
-	evidence, ok := f.recordCheck(s, check, now)
-	if !ok {
-		return
+// confirmLeaders drops the decisions if a second broker shows that they rest on outdated metadata. A leader
+// that does not know it was replaced rejects every offset that the group has reached since.
+//
+// Otherwise a decision stands even if the log has grown past the offset meanwhile, because the new
+// messages below the offset would be skipped.
+func (f *Fetcher) confirmLeaders(ctx context.Context, decisions []resetDecision) []resetDecision {
+	doubted := map[string]bool{}
+	for _, d := range decisions {
+		if d.action != resetRetry && d.check.finding() != offsetBelowStart { // a new leader has deleted those records too
+			doubted[d.suspect.p.topic] = true
+		}
 	}
+	if len(doubted) == 0 {
+		return decisions
+	}
+	if f.config.Client.CrossCheck(ctx, slices.Sorted(maps.Keys(doubted))...) {
+		f.RefreshMetadata()
+		return nil
+	}
+	return slices.DeleteFunc(decisions, func(d resetDecision) bool {
+		p := d.suspect.p
+		leader, _ := f.config.Client.Leader(p.topic, p.id) // another caller may have corrected it meanwhile
+		return leader.LeaderEpoch != d.suspect.epoch || p.Closed() || ctx.Err() != nil
+	})
+}
+
+// resetOffset acts on one decision.
+func (f *Fetcher) resetOffset(d resetDecision) {
+	s, check, to := d.suspect, d.check, d.to
+	p, now := s.p, f.config.Clock.Mono()
 	truncation := truncationNote(check.finding() == offsetTruncated, check.divergesAt)
 	err := fmt.Errorf("%w: the log starts at %d and ends at %d%s", kafka.ErrOutOfRange, check.start, check.end, truncation)
-	switch action, to := decideReset(check, evidence, p.owner.ResetPolicy()); action {
+	switch d.action {
 	case resetDropEpoch:
 		s.resumeAt(to)
 		fallthrough

@@ -121,7 +121,9 @@ func TestTopicIsNotCreatedOnAForgottenConnection(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const controller = 1
 		b := newEnvWith(t, testutil.WithBrokers(2), testutil.WithTopic(marshal.MarshalTopic, lease.Shards), testutil.WithTopic("t", 1))
-		require.NoError(t, b.Kfake().MoveTopicPartition(marshal.MarshalTopic, lease.ShardOf(testGroup), 0))
+		for shard := range int32(lease.Shards) { // so that no other request finds the forgotten connection first
+			require.NoError(t, b.Kfake().MoveTopicPartition(marshal.MarshalTopic, shard, 0))
+		}
 		require.NoError(t, b.Kfake().MoveTopicPartition("t", 0, controller))
 		g := &gateway{env: b}
 		m, err := marshal.NewMarshaler("a", testGroup, b.Addrs()[:1], g.option(), marshal.WithLogger(testutil.Logger(t)))

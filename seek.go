@@ -84,9 +84,14 @@ func (m *Marshaler) seek(ctx context.Context, caller *Consumer, topic string, pa
 		{Topic: topic, Partition: partition, At: sarama.OffsetOldest},
 		{Topic: topic, Partition: partition, At: sarama.OffsetNewest, ReadCommitted: stable},
 	}
-	bounds := m.cluster.client.Offsets(ctx, queries)
-	if end := bounds[1]; end.Err == nil && (offset == sarama.OffsetNewest || offset > end.Offset) {
-		bounds = m.cluster.client.OffsetsOrEnd(ctx, queries) // the end decides, so a second broker must confirm the leader
+	var bounds []kafka.OffsetResult
+	endDecides := offset == sarama.OffsetNewest
+	if !endDecides {
+		bounds = m.cluster.client.Offsets(ctx, queries)
+		endDecides = bounds[1].Err == nil && offset > bounds[1].Offset
+	}
+	if endDecides {
+		bounds = m.cluster.client.OffsetsOrEnd(ctx, queries) // it has a second broker confirm the leader
 	}
 	if err := errors.Join(bounds[0].Err, bounds[1].Err); err != nil {
 		return fmt.Errorf("marshal: seek %s/%d: %w", topic, partition, err)

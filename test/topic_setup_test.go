@@ -19,13 +19,13 @@ import (
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// gateway is a client's network. It can lose what is sent to one address, or on the connections that are open.
+// gateway is a client's network. Like a NAT gateway, it can forget the connections that are open.
 type gateway struct {
-	env       *testEnv
-	blackHole string
+	env *testEnv
 
 	mu    sync.Mutex
 	conns []*gatewayConn
@@ -50,15 +50,7 @@ func (g *gateway) option() marshal.Option {
 }
 
 func (g *gateway) Dial(network, addr string) (net.Conn, error) {
-	return g.DialContext(context.Background(), network, addr)
-}
-
-func (g *gateway) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
-	if addr == g.blackHole {
-		<-ctx.Done()
-		return nil, ctx.Err()
-	}
-	conn, err := g.env.DialContext(ctx, network, addr)
+	conn, err := g.env.DialContext(context.Background(), network, addr)
 	if err != nil {
 		return nil, err
 	}
@@ -81,8 +73,10 @@ func TestDialDoesNotWaitForABlackHoledBroker(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithBrokers(2), testutil.WithTopic(marshal.MarshalTopic, lease.Shards))
 		b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Metadata}, Do: testutil.Cut, Count: 1})
+		config := b.Config("a")
+		config.Net.Proxy.Dialer = badNet{rest: memnet.Of(t), aliases: map[string]string{b.Addrs()[1]: "hole:9092"}}
 		began := time.Now()
-		c, err := marshal.Dial("a", b.Addrs()[:1], (&gateway{env: b, blackHole: b.Addrs()[1]}).option(), marshal.WithLogger(testutil.Logger(t)))
+		c, err := marshal.Dial("a", b.Addrs()[:1], marshal.WithSaramaConfig(config), marshal.WithLogger(testutil.Logger(t)))
 		require.NoError(t, err)
 		defer c.Terminate()
 		assert.Less(t, time.Since(began), time.Second)

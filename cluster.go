@@ -77,7 +77,8 @@ func Dial(name string, brokers []string, options ...Option) (*KafkaCluster, erro
 // missing. An error says what was tried, and leaves no connection or goroutine behind.
 //
 // A request that describes, creates or grows the topic is not repeated while it is pending. If the
-// topic's settings take over 5 s to arrive, DialContext warns and continues without checking them.
+// topic's settings take over 5 s to arrive, DialContext warns and continues without checking them,
+// unless it has to add partitions.
 func DialContext(ctx context.Context, name string, brokers []string, options ...Option) (*KafkaCluster, error) {
 	if ctx == nil {
 		return nil, ErrNilContext

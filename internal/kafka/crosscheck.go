@@ -195,7 +195,7 @@ func (p *pool) probe() {
 	}
 }
 
-// keepWitness notes a broker that agrees with the home, and those before it that did not.
+// keepWitness notes a broker that agrees with the home, and avoids the first one that did not.
 func (c *Client) keepWitness(addr string, dissenting []view) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

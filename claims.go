@@ -184,7 +184,8 @@ func (c *Claim) Release(ctx context.Context, next int64) error {
 		if err != nil {
 			return err
 		}
-		if clock.Notify(cl.m.kick); c.life.Owns(ctx) {
+		clock.Notify(cl.m.kick)
+		if c.life.Owns(ctx) {
 			return nil
 		}
 		select {

@@ -144,7 +144,8 @@ func (c *Consumer) assignment() (claims []*claim, complete bool, err error) {
 	m := c.m
 	m.group.mu.Lock()
 	defer m.group.mu.Unlock()
-	switch m.noteAssignment(); {
+	m.noteAssignment()
+	switch {
 	case c.phase != consuming:
 		return nil, false, ErrTerminated
 	case m.outdated:

@@ -317,7 +317,8 @@ func (m *Marshaler) flushUntil(ctx context.Context, check func() (done bool, err
 		}
 		if pause == nil {
 			clock.Notify(m.kick)
-			if requests++; requests >= eagerFlushes {
+			requests++
+			if requests >= eagerFlushes {
 				pause = time.After(backoff.Next())
 			}
 		}

@@ -119,7 +119,8 @@ func (c *claim) awaitHooks() {
 		return
 	}
 	c.open.Store(false)
-	if c.life.Store(c.consumer.lifecycle.Add(c.key, c.token)); c.deadline > 0 {
+	c.life.Store(c.consumer.lifecycle.Add(c.key, c.token))
+	if c.deadline > 0 {
 		c.life.Load().Drain()
 	}
 	if !c.consumer.options.CoPartition {

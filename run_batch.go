@@ -103,7 +103,8 @@ func (e BatchErrors) Error() string {
 		}
 		m = cmp.Or(m, new(Message))
 		order := -1
-		if n++; first != nil {
+		n++
+		if first != nil {
 			order = cmp.Or(cmp.Compare(m.Topic, first.Topic), cmp.Compare(m.Partition, first.Partition), cmp.Compare(m.Offset, first.Offset))
 		}
 		if order > 0 {

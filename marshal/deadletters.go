@@ -125,7 +125,8 @@ func (l *lister) summarize(ctx context.Context, admin *marshal.Admin) error {
 		if err != nil {
 			return l.fail(ctx, admin, err)
 		}
-		if summary.Add(letter.Error, letter.Record.Timestamp, originOf(letter.DeadLetter)); letter.Replaying {
+		summary.Add(letter.Error, letter.Record.Timestamp, originOf(letter.DeadLetter))
+		if letter.Replaying {
 			replaying++
 		}
 	}

@@ -100,7 +100,8 @@ func summarize(s *marshal.GroupState) groupSummary {
 	for _, in := range s.Instances {
 		if !in.Parked && !in.Overdue && !ctl.IsCommand(in.Client) {
 			sum.Status = "running"
-			if sum.Members++; in.Status == "silent" {
+			sum.Members++
+			if in.Status == "silent" {
 				sum.silent++
 			}
 		}

@@ -47,7 +47,8 @@ func (l *lister) letters(ctx context.Context, admin *marshal.Admin) iter.Seq2[ju
 				return
 			}
 			v := verdicts.Of(&letter.Record)
-			if l.total++; v.Superseded {
+			l.total++
+			if v.Superseded {
 				l.superseded++
 			} else if !v.Known {
 				l.unchecked++

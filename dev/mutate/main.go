@@ -173,7 +173,8 @@ func (o *options) mutatePackage(ctx context.Context, p *pkg, dir string, reasons
 		if _, known := reasons[m.key()]; !known && !m.outcome.detected() {
 			fmt.Fprintf(progress, "%s\n\t%s\n", m.outcome, m.key())
 		}
-		if done++; done%200 == 0 {
+		done++
+		if done%200 == 0 {
 			fmt.Fprintf(progress, "%s: %d of %d after %s\n", p.name, done, len(mutants), time.Since(began).Round(time.Second))
 		}
 	})

@@ -139,7 +139,8 @@ func (w *realGroup) balanced() bool {
 func (w *realGroup) hasPendingChange() bool {
 	decode, rec := w.shared.decode, lease.Record{}
 	for _, v := range w.shard.written {
-		if decode(v, &rec); rec.Kind != lease.KindHeartbeat && rec.Kind != lease.KindSnapshot {
+		decode(v, &rec)
+		if rec.Kind != lease.KindHeartbeat && rec.Kind != lease.KindSnapshot {
 			return true
 		}
 	}

@@ -81,7 +81,8 @@ func (s *simulation) neighbourWrites() {
 			index.Note(group, e.offset, true)
 		}
 	}
-	if s.uid++; !s.chance(n.loss) {
+	s.uid++
+	if !s.chance(n.loss) {
 		s.append(new(index.Record(topicID)), nil, s.uid, false, origin{})
 	}
 	s.wakeReaders()

@@ -155,7 +155,8 @@ func (s *scrape) flag(id metric, set bool, labels ...string) {
 }
 
 func (s *scrape) partitionGauge(id metric, value float64, topic string, partition int32, labels ...string) {
-	if s.series[id]++; s.series[id] > s.maxPartitions {
+	s.series[id]++
+	if s.series[id] > s.maxPartitions {
 		s.omitted++
 		return
 	}

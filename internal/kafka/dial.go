@@ -121,7 +121,8 @@ func (c *Client) establish(o *opening) (*conn, error) {
 // abandon cancels an opening and releases its resources.
 func (o *opening) abandon() {
 	o.cancel()
-	if o.d.close(); o.d.dialled() {
+	o.d.close()
+	if o.d.dialled() {
 		_ = o.broker.Close() // waits for sarama's goroutines, which end as their connection is closed
 	}
 }

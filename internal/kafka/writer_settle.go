@@ -115,7 +115,8 @@ func (q *produceQueue) settleProducer(b *produceBatch, err error) {
 		return
 	}
 	q.sequence.restart()
-	if q.sequence.restarts++; q.sequence.restarts > 1 {
+	q.sequence.restarts++
+	if q.sequence.restarts > 1 {
 		q.err = err
 	}
 	if q.sequence.restarts >= maxRestarts {
@@ -176,7 +177,8 @@ func (q *produceQueue) settleRecords(b *produceBatch, r result) {
 	default:
 		b.records[0].Err = rejected{q.describe(r.err)}
 		q.removeFailed()
-		if q.rejected++; q.rejected >= maxRejected && len(q.batches) > 0 {
+		q.rejected++
+		if q.rejected >= maxRejected && len(q.batches) > 0 {
 			q.err = r.err
 		}
 	}

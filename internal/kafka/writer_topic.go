@@ -89,7 +89,8 @@ func (t *topicRules) refusedID(err error, now time.Time) {
 func (t *topicRules) accepted(c *Client, topic string, b *produceBatch) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.record.accepted(len(b.encoded)); !b.shrunk() {
+	t.record.accepted(len(b.encoded))
+	if !b.shrunk() {
 		t.batches.accepted(b.size)
 	}
 	if t.codec.reason != nil && b.codec == (codec{}) {

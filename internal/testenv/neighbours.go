@@ -131,7 +131,8 @@ func (n *Neighbours) Run(perSecond int) (stop func()) {
 	var running sync.WaitGroup
 	running.Go(func() {
 		for {
-			if sleep(ctx, time.Second); ctx.Err() != nil || !assert.NoError(n.broker.t, n.beat(perSecond)) {
+			sleep(ctx, time.Second)
+			if ctx.Err() != nil || !assert.NoError(n.broker.t, n.beat(perSecond)) {
 				return
 			}
 		}
@@ -163,7 +164,8 @@ func (n *Neighbours) beat(heartbeats int) error {
 		if !asked[w.log] {
 			asked[w.log], beat.Announces = true, w.log.SnapshotDue(time.Since(n.began))
 		}
-		if n.add(w, lease.Record{Kind: lease.KindHeartbeat, Heartbeat: beat}); len(n.batch) >= neighbourBatch {
+		n.add(w, lease.Record{Kind: lease.KindHeartbeat, Heartbeat: beat})
+		if len(n.batch) >= neighbourBatch {
 			if err := n.flush(); err != nil {
 				return err
 			}

@@ -188,7 +188,8 @@ func (w *Window) maybeShrink() {
 		w.underused = 0
 		return
 	}
-	if w.underused++; w.underused == shrinkAfter {
+	w.underused++
+	if w.underused == shrinkAfter {
 		w.underused = 0
 		w.resize(len(w.ring) / 2)
 	}

@@ -27,7 +27,8 @@ func (r *claim) unfinishedFrom(offset int64) int64 {
 func (r *claim) ranges() string {
 	w := window.New(r.done, 8)
 	for o := r.done; r.finishedAhead>>o != 0; o++ {
-		if w.Add(o); r.finishedAhead&(1<<o) != 0 {
+		w.Add(o)
+		if r.finishedAhead&(1<<o) != 0 {
 			w.Done(o)
 		}
 	}

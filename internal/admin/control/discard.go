@@ -88,7 +88,8 @@ func (d *Discard) Execute(ctx context.Context) error {
 				d.Discarded, waiting = d.Discarded+r.Count, slices.Delete(waiting, i, i+1)
 				continue
 			}
-			if i++; time.Since(sent[r]) >= controlResend && v.Log.World().Instance(v.Self) != nil {
+			i++
+			if time.Since(sent[r]) >= controlResend && v.Log.World().Instance(v.Self) != nil {
 				sent[r] = time.Now()
 				v.Publish(r.Directive())
 			}

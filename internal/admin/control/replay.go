@@ -284,7 +284,8 @@ func (r *Replay) finish(outcome extension.ReplayOutcome, items []int) {
 	for _, i := range items {
 		k := r.Items[i].Key
 		r.Progress.Outcomes[i] = outcome
-		if r.pending[k]--; r.pending[k] == 0 {
+		r.pending[k]--
+		if r.pending[k] == 0 {
 			delete(r.pending, k)
 		}
 		if outcome == extension.ReplayRefused && !slices.Contains(r.refused, k) {

@@ -32,10 +32,12 @@ func (b *Backlog) Discards(ctx context.Context, match func(Waiting) bool, by, re
 		previous = w.Letter
 		selected := match(w)
 		replaying := selected && b.Requested.Pending(w.Letter)
-		if survey.add(w, selected && !replaying); !selected {
+		survey.add(w, selected && !replaying)
+		if !selected {
 			return true
 		}
-		if d.Selected++; replaying {
+		d.Selected++
+		if replaying {
 			d.Replaying++
 			return true
 		}

@@ -33,7 +33,8 @@ func surveyOf(ctx context.Context) *Survey {
 }
 
 func (s *Survey) add(w Waiting, selected bool) {
-	if s.Waiting++; selected && s.Errors != nil {
+	s.Waiting++
+	if selected && s.Errors != nil {
 		s.Errors.Add(w.Error, w.Record.Timestamp, w.Source)
 	}
 }

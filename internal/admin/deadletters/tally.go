@@ -26,7 +26,8 @@ func (t *Tally) Add(written time.Time, source deadletter.Origin, replaying bool)
 		t.Oldest, t.Source = written, source
 		t.Source.Topic = source.Topic[:min(len(source.Topic), deadletter.MaxError)]
 	}
-	if t.Count++; replaying {
+	t.Count++
+	if replaying {
 		t.Replaying++
 	}
 }

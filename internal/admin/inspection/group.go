@@ -136,7 +136,8 @@ func (s *shard) replayTrail(ctx context.Context, t *search.Trail, end int64, kno
 	}
 	err := s.reader.Records(ctx, t, t.From(), func(e *coordlog.Entry) {
 		rec := s.decode(e)
-		if g.note(rec); found && e.Offset >= base.From {
+		g.note(rec)
+		if found && e.Offset >= base.From {
 			g.replay.apply(rec, e.Value, nil)
 		}
 	})

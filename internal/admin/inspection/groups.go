@@ -136,7 +136,8 @@ func (in *Inspector) SomeGroups(ctx context.Context) (names []string) {
 	var spent atomic.Int64
 	_ = in.eachShard(ctx, func(ctx context.Context, s *shard, yield func()) error { // a partial list still helps
 		l, err := s.sample(ctx, &spent, yield)
-		if l.trim(s.start); err == nil {
+		l.trim(s.start)
+		if err == nil {
 			s.cache.sample.Store(l)
 		}
 		mu.Lock()

@@ -75,7 +75,8 @@ func (b *broker) followed() (parts []*Partition) {
 // caller holds f.mu.
 func (b *broker) followerFailed(p *Partition, err error) {
 	config := &b.f.config
-	if p.route.followerFailures++; p.route.followerFailures >= maxFollowerFailures {
+	p.route.followerFailures++
+	if p.route.followerFailures >= maxFollowerFailures {
 		p.route.leaderOnlyUntil = config.Clock.Mono() + avoidFollowersFor
 		err = cmp.Or(err, kafka.ErrOutOfRange)
 		if b.warnings.Remind("follower", err, time.Now()) {

@@ -260,7 +260,8 @@ func (p *Partition) Unpin(pins Pins) {
 // unshare notes that the first batch leaves the queue, so that pins alone keep it in memory. The caller
 // holds p.mu.
 func (p *Partition) unshare() {
-	if p.firsts++; p.shared > 0 {
+	p.firsts++
+	if p.shared > 0 {
 		p.addPinned(p.shared, -p.shared)
 	}
 }

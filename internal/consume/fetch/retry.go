@@ -141,7 +141,8 @@ func (b *broker) handleEmpty(r *request, response *kafka.FetchResponse) {
 		if response.Throttle > 0 || r.advanced && response.Bytes+a.maxBytes > r.maxBytes {
 			continue
 		}
-		if p.route.empty++; p.route.empty <= tolerated {
+		p.route.empty++
+		if p.route.empty <= tolerated {
 			continue
 		}
 		p.route.failing = true
@@ -165,7 +166,8 @@ func (b *broker) pace(r *request, response *kafka.FetchResponse) {
 	case r.advanced, r.wait > 0 && response.Began.Sub(response.Sent) >= r.wait/2:
 		b.early = 0
 	case r.wait > 0 && !r.interrupted:
-		if b.early++; b.early > toleratedEmpty {
+		b.early++
+		if b.early > toleratedEmpty {
 			delay := min(time.Duration(b.early)*shortWait, r.wait, maxEarlyPause)
 			b.pausedUntil = max(b.pausedUntil, b.f.config.Clock.Mono()+delay)
 		}

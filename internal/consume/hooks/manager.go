@@ -95,7 +95,8 @@ func (r *Registry) release(c *Claim) {
 	if topic[c.key.Partition] != c {
 		return
 	}
-	if delete(topic, c.key.Partition); len(topic) == 0 {
+	delete(topic, c.key.Partition)
+	if len(topic) == 0 {
 		delete(r.holders, c.topic())
 	}
 	for _, next := range slices.Clone(c.successors) {
@@ -204,7 +205,8 @@ func (m *Manager) Close(ctx context.Context) {
 	defer m.registry.mu.Unlock()
 	m.closed = true
 	for c := range m.claims {
-		if c.step(); c.call != nil {
+		c.step()
+		if c.call != nil {
 			c.warn(fmt.Sprintf("the consumer has terminated while %s of %s is still running", c.call.hook, problems.KeyName(c.key)), nil)
 		}
 	}

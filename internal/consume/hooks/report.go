@@ -50,7 +50,8 @@ func (c *Claim) reportFailure(name hook, result *failure) {
 
 // reportRetry records a failure of OnAssigned. It logs the first, and then one in every ReportEvery.
 func (c *Claim) reportRetry(result *failure, now time.Time) {
-	if c.failures++; c.failures == 1 {
+	c.failures++
+	if c.failures == 1 {
 		c.failingSince = now
 	}
 	text := fmt.Sprintf("OnAssigned of %s failed (attempt %d), and no message is delivered until it succeeds: %s",

@@ -78,7 +78,8 @@ func (c *Claim) assign(now time.Time) time.Time {
 		c.waitFor(nil, now)
 		return never
 	}
-	switch c.waitFor(c.m.registry.conflict(c), now); {
+	c.waitFor(c.m.registry.conflict(c), now)
+	switch {
 	case c.predecessor != nil:
 		return never
 	case now.Before(c.retryAt):

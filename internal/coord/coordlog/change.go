@@ -41,7 +41,8 @@ type suspicion struct {
 
 // note records a sign and returns it, wrapped in ErrLogChanged if the change is now confirmed.
 func (s *suspicion) note(sign error, now time.Time) error {
-	if s.signs++; s.signs == 1 {
+	s.signs++
+	if s.signs == 1 {
 		s.since = now
 	}
 	if s.signs < logChangeResponses || now.Sub(s.since) < logChangeDelay {

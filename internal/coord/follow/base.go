@@ -45,7 +45,8 @@ func (g *Group) findBase(ctx context.Context, reader *coordlog.Reader, unchanged
 	ctx = coordlog.OnLongSearch(coordlog.LogProgress(ctx, g.inform), func(coordlog.Progress) {
 		g.r.startPolling() // or a long search would end far behind the neighbours
 		g.problems.Clear(replayProblem)
-		if learn(); purpose == search.ToJoin { // so that the next process gets further if this one is killed
+		learn()
+		if purpose == search.ToJoin { // so that the next process gets further if this one is killed
 			sharing.Go(func() { g.shareIndex(searching) })
 		}
 	})

@@ -173,7 +173,8 @@ func (d *discovery) discover(e *coordlog.Entry, reading *coordlog.Decoder) {
 	if len(e.Key) > lease.MaxLabel {
 		return
 	}
-	if reading.Decode(e); d.showsGroup(reading.Record.Kind) {
+	reading.Decode(e)
+	if d.showsGroup(reading.Record.Kind) {
 		if g := d.admit(string(e.Key)); g != nil {
 			d.add(g)
 		}

@@ -71,7 +71,8 @@ func (d *discovery) follow(ctx context.Context, reader *coordlog.Reader, unchang
 		err = g.replayFrom(ctx, reader, unchanged, base, t, end)
 	}
 	if errors.Is(err, errNoBase) || errors.Is(err, d.r.config.ErrUpgradeNeeded) {
-		if d.giveUp(g, err); d.r.position() > end { // a base may have gone by
+		d.giveUp(g, err)
+		if d.r.position() > end { // a base may have gone by
 			d.add(g)
 		}
 		return nil
@@ -82,7 +83,8 @@ func (d *discovery) follow(ctx context.Context, reader *coordlog.Reader, unchang
 func (d *discovery) trailShowsGroup(t *search.Trail) bool {
 	var reading coordlog.Decoder
 	for e := range t.Kept(0) {
-		if reading.Decode(e); d.showsGroup(reading.Record.Kind) {
+		reading.Decode(e)
+		if d.showsGroup(reading.Record.Kind) {
 			return true
 		}
 	}

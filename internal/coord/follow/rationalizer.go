@@ -309,7 +309,8 @@ func (r *rationalizer) group(name string) *Group {
 func (r *rationalizer) releaseGroup(g *Group) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if g.users--; g.users == 0 {
+	g.users--
+	if g.users == 0 {
 		delete(r.groups, g.name)
 	}
 }

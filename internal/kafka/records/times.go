@@ -16,7 +16,8 @@ func (c *Cursor) Times(spread int64, each func(offset, ms int64)) {
 		if c.appendTime {
 			ms = c.maxTime
 		}
-		if each(c.base+delta, ms); first && c.maxTime-ms <= spread {
+		each(c.base+delta, ms)
+		if first && c.maxTime-ms <= spread {
 			return
 		}
 		first = false

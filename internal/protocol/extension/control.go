@@ -266,8 +266,11 @@ func (t *Controls) dropSkips(k lease.Key, drop func(Control) bool) (dropped []Co
 	}
 	if partitions := t.skips[k.Topic]; rest != nil {
 		partitions[k.Partition] = rest
-	} else if delete(partitions, k.Partition); len(partitions) == 0 {
-		delete(t.skips, k.Topic)
+	} else {
+		delete(partitions, k.Partition)
+		if len(partitions) == 0 {
+			delete(t.skips, k.Topic)
+		}
 	}
 	return dropped
 }

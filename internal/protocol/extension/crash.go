@@ -76,7 +76,8 @@ func (t *crashTable) set(k lease.Key, c Crashes) {
 	}
 	switch _, known := t.entries[k]; {
 	case c.Count == 0 && c.Blames == nil && c.Author.IsZero():
-		if delete(t.entries, k); len(t.entries) == 0 {
+		delete(t.entries, k)
+		if len(t.entries) == 0 {
 			t.entries = nil
 		}
 	case t.entries == nil:
@@ -122,8 +123,11 @@ func (t *crashTable) apply(w *lease.World, rec *lease.Record, events []lease.Eve
 		case lease.Evicted:
 			if !t.parked[e.Instance] {
 				t.crash(w, e.Instance, events[i+1:], rec.Timestamp)
-			} else if delete(t.parked, e.Instance); len(t.parked) == 0 {
-				t.parked = nil
+			} else {
+				delete(t.parked, e.Instance)
+				if len(t.parked) == 0 {
+					t.parked = nil
+				}
 			}
 		case lease.Parked:
 			t.park(e.Instance)

@@ -126,7 +126,8 @@ func (t *crashTable) restore(w *lease.World, section *reader) {
 		for range e.uint(uint64(room)) {
 			c.Blames = append(c.Blames, Blame{Offset: e.nonNegative(), Epoch: e.nonNegative()})
 		}
-		if copy(c.Author[:], e.bytes()); !c.Author.IsZero() {
+		copy(c.Author[:], e.bytes())
+		if !c.Author.IsZero() {
 			c.Report = e.crashReport()
 		}
 		if len(e.rest) > 0 {

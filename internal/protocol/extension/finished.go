@@ -89,7 +89,8 @@ func (t *finishedTable) remove(key lease.Key) {
 		}
 	} else if e, ok := partitions[key.Partition]; ok {
 		t.size -= finishedSize(key.Topic, e)
-		if delete(partitions, key.Partition); len(partitions) == 0 {
+		delete(partitions, key.Partition)
+		if len(partitions) == 0 {
 			delete(t.topics, key.Topic)
 		}
 	}

@@ -180,7 +180,8 @@ func (t *loadTable) report(w *lease.World, rec *lease.Record) {
 			t.members[rec.Instance] = &memberSpeed{relative: TypicalSlowness}
 		}
 		if t.tick == tick && e.reportedAt == tick && e.reportedBy == rec.Instance {
-			if t.tick++; t.tick >= t.roundEnds {
+			t.tick++
+			if t.tick >= t.roundEnds {
 				t.nextRound(rec.Offset)
 			}
 		}

@@ -35,7 +35,8 @@ func (w *World) releaseInterests(owned []Interest) {
 	}
 	h := hashInterests(owned)
 	if known := w.subscriptions[h]; known != nil && &known.interests[0] == &owned[0] {
-		if known.times--; known.times == 0 {
+		known.times--
+		if known.times == 0 {
 			delete(w.subscriptions, h)
 		}
 	}

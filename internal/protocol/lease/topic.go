@@ -93,13 +93,15 @@ func (t *topic) leases() iter.Seq[*slot] {
 		}
 		left := t.leased
 		if s := t.cover(WholeTopic); s != nil {
-			if left--; !yield(s) || left == 0 { // it is the only lease, unless a rule is broken
+			left--
+			if !yield(s) || left == 0 { // it is the only lease, unless a rule is broken
 				return
 			}
 		}
 		for s := range t.slots.partitions() {
 			if s.held() {
-				if left--; !yield(s) || left == 0 {
+				left--
+				if !yield(s) || left == 0 {
 					return
 				}
 			}

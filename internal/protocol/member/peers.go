@@ -69,7 +69,8 @@ func (m *Member) peersAhead(p *peer, limit int) int {
 			if theirs := lease.Place(p.id[:], q.id); bytes.Compare(theirs[:], mine[:]) < 0 {
 				continue
 			}
-			if p.rank.ahead++; p.rank.ahead == limit {
+			p.rank.ahead++
+			if p.rank.ahead == limit {
 				p.rank.complete = false
 				break
 			}

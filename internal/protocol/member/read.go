@@ -66,7 +66,8 @@ func (m *Member) read(events []lease.Event, now Now) {
 				m.syncPeers(now)
 			}
 		}
-		if m.checkOwnEnd(e); m.stage == ended {
+		m.checkOwnEnd(e)
+		if m.stage == ended {
 			return
 		}
 	}

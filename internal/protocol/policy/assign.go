@@ -164,7 +164,8 @@ func (a *assigner) surplus(j int32, gaps []gap) []heldKey {
 			return
 		}
 		h := heldKey{key: k, epoch: l.Epoch, member: m}
-		if a.classify(&h, j); h.state == shared && a.count[h.subscriber] > 0 {
+		a.classify(&h, j)
+		if h.state == shared && a.count[h.subscriber] > 0 {
 			all = append(all, h)
 		}
 	}

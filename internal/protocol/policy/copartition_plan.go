@@ -112,7 +112,8 @@ func (r *planReader) readSets() {
 			continue
 		}
 		s := &sets[k.Partition]
-		if s.held++; s.held > 1 && s.Place != h.Place {
+		s.held++
+		if s.held > 1 && s.Place != h.Place {
 			s.split = true
 		} else if s.held > 1 && len(v.pins) == 0 {
 			continue // the same holder, with the same firmness

@@ -68,7 +68,8 @@ func (r *planReader) begin(w *lease.World, old *Plan) {
 	if old != nil {
 		previous = old.roster
 	}
-	switch r.readSets(); {
+	r.readSets()
+	switch {
 	case r.sets != nil:
 		r.roster = newRoster(r.setInstances, previous)
 	case previous != nil && previous.matches(w):

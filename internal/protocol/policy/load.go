@@ -124,7 +124,8 @@ func (r *planReader) agreeOnLoad(d domain) bool {
 
 // solve finds a bin for each item. It returns false if the maxima leave no room for one.
 func (l *loadProblem) solve() bool {
-	if l.rank(); !l.place() {
+	l.rank()
+	if !l.place() {
 		return false
 	}
 	l.arrangeTrials()

@@ -142,14 +142,16 @@ func (p *packing) place() bool {
 			if load := p.bins[b].load + p.size(i, b); best == none || load < lowest {
 				best, lowest = b, load
 			}
-			if seen++; seen == candidateBins {
+			seen++
+			if seen == candidateBins {
 				break
 			}
 		}
 		if best == none {
 			return false
 		}
-		if p.put(i, best); p.bins[best].room == 0 {
+		p.put(i, best)
+		if p.bins[best].room == 0 {
 			p.order = slices.DeleteFunc(p.order, func(b int32) bool { return b == best })
 		}
 	}

@@ -110,7 +110,8 @@ func (l *loadProblem) readPool(j int32) bool {
 	addFreeUpTo := func(partition int32) {
 		for ; next < len(r.free) && r.free[next].key.Partition <= partition && r.free[next].key.Topic == whole.Topic; next++ {
 			if f := &r.free[next]; f.pool == j {
-				if keys++; r.freeShared(f) {
+				keys++
+				if r.freeShared(f) {
 					l.addUnit(heldKey{key: f.key, member: none, pool: j, subscriber: none, state: shared}, f)
 				}
 			}
@@ -130,7 +131,8 @@ func (l *loadProblem) readPool(j int32) bool {
 			continue
 		}
 		h := heldKey{key: k, member: m}
-		if r.classify(&h, j); r.isMarked(k) {
+		r.classify(&h, j)
+		if r.isMarked(k) {
 			h.state = setAside
 		}
 		l.addUnit(h, nil)
@@ -304,7 +306,8 @@ func (l *loadProblem) overfull() bool {
 			return true
 		}
 		if pinned := u.state == setAside && u.subscriber < 0; u.home != none && !pinned {
-			if counts[u.home]++; counts[u.home] > l.bins[u.home].room {
+			counts[u.home]++
+			if counts[u.home] > l.bins[u.home].room {
 				return true
 			}
 		}

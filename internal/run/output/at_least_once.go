@@ -63,7 +63,8 @@ func (s *AtLeastOnce) serve(ctx context.Context, from Outbox) {
 			records, empty = s.begin(entries, records[:0])
 			stream.Add(records)
 			settle(empty)
-			if clear(records); check == nil {
+			clear(records)
+			if check == nil {
 				check = time.After(slowAfter)
 			}
 			s.Wake(false) // there may be more
@@ -72,7 +73,8 @@ func (s *AtLeastOnce) serve(ctx context.Context, from Outbox) {
 		case <-s.due:
 		case <-check:
 			done, busy := s.separateSlow(from)
-			if settle(done); busy {
+			settle(done)
+			if busy {
 				check = time.After(slowAfter)
 			} else {
 				check = nil
@@ -92,7 +94,8 @@ func (s *AtLeastOnce) begin(entries []*Entry, records []*kafka.Record) (_ []*kaf
 			e.Outcome, empty = Finished, append(empty, e)
 			continue
 		}
-		if s.taken[0]++; e.bundle != nil {
+		s.taken[0]++
+		if e.bundle != nil {
 			s.bundles[e.bundle] = struct{}{}
 			e.bundle.setOrigins()
 		}
@@ -124,7 +127,8 @@ func (s *AtLeastOnce) answered(from Outbox, records []*kafka.Record, retryIn tim
 			}
 			b.answered |= 1 << origin.record
 		}
-		if e.unanswered--; e.unanswered == 0 {
+		e.unanswered--
+		if e.unanswered == 0 {
 			done = s.conclude(e, retryIn, done)
 		}
 	}
@@ -174,7 +178,8 @@ func (s *AtLeastOnce) takenWith(e *Entry) *int { return &s.taken[min(s.period-e.
 
 // conclude sets the outcome of an entry that has all its results, and appends it to done.
 func (s *AtLeastOnce) conclude(e *Entry, retryIn time.Duration, done []*Entry) []*Entry {
-	if *s.takenWith(e)--; e.bundle != nil { // a failure would have separated it
+	*s.takenWith(e)--
+	if e.bundle != nil { // a failure would have separated it
 		e.Outcome = Finished
 		delete(s.bundles, e.bundle)
 	} else {

@@ -62,7 +62,8 @@ func (e *Entry) messages() int { return max(len(e.Bundled()), 1) }
 
 // pack adds e to the shared sequence s, if possible as part of a bundle.
 func (q *Queue) pack(s *sequence, e *Entry) {
-	if s.streak++; !e.suitsBundle() {
+	s.streak++
+	if !e.suitsBundle() {
 		s.streak = 0
 	}
 	if s.streak <= bundleAfter {

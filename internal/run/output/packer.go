@@ -39,7 +39,8 @@ func (p *Packer) Add(m Handled) (bytes int, spare *Entry) {
 	if e.writesTo(p.coordinationTopic) {
 		p.bundles = false // its key will get a sequence of its own
 	}
-	if p.streak++; !p.bundles || !e.suitsBundle() {
+	p.streak++
+	if !p.bundles || !e.suitsBundle() {
 		p.streak = 0
 	}
 	if p.streak <= bundleAfter {

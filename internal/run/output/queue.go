@@ -145,7 +145,8 @@ func (q *Queue) Add(e *Entry, key uint64, now time.Duration) {
 		if s.first == nil {
 			q.sharing[in] = struct{}{}
 		}
-		if q.pack(s, e); s.length > 1 && (s.ready || s.taken > 0) { // a shortcut for update: its first entry is as it was
+		q.pack(s, e)
+		if s.length > 1 && (s.ready || s.taken > 0) { // a shortcut for update: its first entry is as it was
 			s.awaited, in.awaited, q.awaited = s.awaited+1, in.awaited+1, q.awaited+1
 			return
 		}
@@ -219,7 +220,8 @@ func (q *Queue) split(in *Input) {
 		if s.first == nil {
 			s.takenAt, made = shared.takenAt, append(made, s)
 		}
-		if s.push(e); e.taken {
+		s.push(e)
+		if e.taken {
 			s.taken++
 		}
 	}
@@ -412,7 +414,8 @@ func (q *Queue) Settle(e *Entry, now time.Duration) {
 		e.written = true
 	default:
 		if e.Outcome == Refused {
-			if e.Refusals++; delay == 0 {
+			e.Refusals++
+			if delay == 0 {
 				delay = q.Backoff(e.Refusals)
 			}
 		}

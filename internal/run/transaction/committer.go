@@ -217,7 +217,8 @@ func (c *Committer) round(ctx context.Context) (busy bool, err error) {
 			settleAll(t.parts, output.Again, nil)
 		}
 	}
-	if c.abort(ctx, txn.Timeout); err == nil && c.ready {
+	c.abort(ctx, txn.Timeout)
+	if err == nil && c.ready {
 		c.reportRecovery()
 	}
 	return unknown || len(transactions) > 0, err
@@ -417,7 +418,8 @@ func (c *Committer) reportRecovery() {
 	c.failingSince, c.reportedAt = time.Time{}, time.Time{}
 	c.mu.Unlock()
 	c.eachReporter(func(r event.Reporter) {
-		if r.Clear(problemKey); lasted >= problems.LastsAfter {
+		r.Clear(problemKey)
+		if lasted >= problems.LastsAfter {
 			r.Log(logrus.InfoLevel, fmt.Sprintf("committing outputs again after %v", time.Since(since).Round(100*time.Millisecond)))
 		}
 	})

@@ -52,7 +52,8 @@ func (s *Source) Sink() output.Sink {
 
 // Wake implements output.Sink.
 func (s *Source) Wake(urgent bool) {
-	if clock.Notify(s.committer.wake); urgent {
+	clock.Notify(s.committer.wake)
+	if urgent {
 		clock.Notify(s.committer.urgent)
 	}
 }

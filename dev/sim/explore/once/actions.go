@@ -41,7 +41,8 @@ func (m *model) groupActions(s state, do actionFunc) {
 	}
 	start := func(s *state, w *worker) {
 		*w = worker{phase: loading, claimed: s.log, view: s.log, finished: s.reported}
-		if s.started++; s.sought {
+		s.started++
+		if s.sought {
 			w.round = 1
 		}
 	}

@@ -140,7 +140,8 @@ func (m *model) store(c txn.Checkpoint) checkpointID {
 // Search visits all states breadth first, and stops at the first violation.
 func Search() (r Result) {
 	for _, s := range scenarios {
-		if s.search(&r); r.Violation != "" {
+		s.search(&r)
+		if r.Violation != "" {
 			break
 		}
 	}

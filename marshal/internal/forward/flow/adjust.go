@@ -39,7 +39,8 @@ func (c *Controller) adjustConcurrency(q Request, r Result, h *History, now time
 	case TimedOut:
 		limit.timedOut(q)
 		if silent && (!h.timedOut || q.inFlight > 1 || limit.current() == 1) { // a lone retry is as gentle as a probe
-			if probes.timeouts++; probes.timeouts >= min(fewFailures, limit.current()) {
+			probes.timeouts++
+			if probes.timeouts >= min(fewFailures, limit.current()) {
 				probes.stop()
 				limit.ceiling.round = round{began: now}
 			}

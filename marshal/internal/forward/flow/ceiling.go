@@ -47,7 +47,8 @@ func (c *ceiling) apply(limit int) int {
 
 func (c *ceiling) accepted(q Request, usual, timeout, now time.Duration) {
 	r, took := &c.round, now-q.began
-	if r.accepted++; q.history.passed {
+	r.accepted++
+	if q.history.passed {
 		r.recovered++
 	}
 	r.inFlight, r.total, r.slowest = max(r.inFlight, q.inFlight), r.total+took, max(r.slowest, took)

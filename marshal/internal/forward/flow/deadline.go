@@ -33,7 +33,8 @@ func (d *deadline) longest() time.Duration { return safePart(d.timeout) }
 func (d *deadline) met(took time.Duration, alone bool, now time.Duration) {
 	d.age(now)
 	d.slowest[0] = max(d.slowest[0], took)
-	if d.tight++; !alone || took <= d.longest() {
+	d.tight++
+	if !alone || took <= d.longest() {
 		d.tight = 0
 	}
 	if took > withMargin(d.timeout) || d.tight >= tightAnswers || now-d.learnedAt > proxyMemory {
@@ -60,7 +61,8 @@ func (d *deadline) missed(took, usual, silence, now time.Duration) bool {
 	slowest := max(d.slowest[0], d.slowest[1])
 	// usual is unknown at first. It may include the queue of other forwarders, and so be close to the proxy's timeout.
 	late := usual > 0 || silence > d.own || withMargin(took) > d.timeout
-	if d.signs++; !late || took+took/100 < slowest {
+	d.signs++
+	if !late || took+took/100 < slowest {
 		d.signs = 0
 	}
 	if d.signs >= enoughSigns {

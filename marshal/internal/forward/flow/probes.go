@@ -40,7 +40,8 @@ func (s *streak) failed(first, alone bool, patience, now time.Duration) (stop bo
 	if s.requests == 0 || first && s.messages == 0 {
 		s.since = now
 	}
-	if s.requests++; first {
+	s.requests++
+	if first {
 		s.messages++
 	}
 	if float64(s.requests) < unusual*s.usual || now-s.since < patience {

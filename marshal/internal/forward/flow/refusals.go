@@ -46,7 +46,8 @@ func (k *keyed) accepted(q Request) {
 
 // retryRefused lets the score fade, so that it does not outlast the new messages that profit from it.
 func (k *keyed) retryRefused() {
-	if k.refused++; k.refused == fadesAfter {
+	k.refused++
+	if k.refused == fadesAfter {
 		k.score, k.refused = max(k.score-1, 0), 0
 	}
 }
@@ -104,7 +105,8 @@ func (d *descent) accepted(q Request) {
 	if q.number <= d.after {
 		return
 	}
-	if d.successes++; q.number <= d.topEnds && !q.wasRefused() && !q.inBurst {
+	d.successes++
+	if q.number <= d.topEnds && !q.wasRefused() && !q.inBurst {
 		d.top.taken++
 	}
 }

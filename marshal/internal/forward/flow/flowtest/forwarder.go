@@ -195,7 +195,8 @@ func (f *forwarder) start(t *task, probe bool) {
 func (f *forwarder) settle(t *task, v flow.Verdict, began time.Duration) {
 	m, now := &t.Value, f.now()
 	if m.slow {
-		if f.slow.Ended(); v.Action == flow.Commit {
+		f.slow.Ended()
+		if v.Action == flow.Commit {
 			f.slow.Succeeded()
 		}
 	}

@@ -1,5 +1,5 @@
-// Package lint checks the module's import and purity rules, and the links in its manual and godoc.
-// The checks run as tests and look at syntax only.
+// Package lint checks the module's import, purity and style rules, and the links in its manual and
+// godoc. The checks run as tests and look at syntax only.
 package lint
 
 import (
@@ -46,8 +46,13 @@ type rule struct {
 	check func(*source) []Violation
 }
 
-// rules are applied to every Go file.
-var rules = []rule{
+// styleRules are applied to every Go file, also in nested modules.
+var styleRules = []rule{
+	{"hidden step", hiddenSteps},
+}
+
+// moduleRules are applied to every Go file of the module itself.
+var moduleRules = []rule{
 	{"imports", imports},
 	{"sarama", saramaClient},
 	{"pure", pure},
@@ -87,8 +92,8 @@ func localName(p string) string {
 	return strings.TrimPrefix(base, "go-")
 }
 
-// check applies every rule.
-func (s *source) check() []Violation {
+// check applies the given rules.
+func (s *source) check(rules []rule) []Violation {
 	var all []Violation
 	for _, r := range rules {
 		for _, b := range r.check(s) {
@@ -141,7 +146,7 @@ func Check(dir string) ([]Violation, error) {
 			}
 			return nil
 		}
-		if !strings.HasSuffix(name, ".go") || inOtherModule(dir, rel) {
+		if !strings.HasSuffix(name, ".go") {
 			return nil
 		}
 		b, err := os.ReadFile(file)
@@ -153,7 +158,10 @@ func Check(dir string) ([]Violation, error) {
 			return err
 		}
 		files++
-		all = append(all, s.check()...)
+		all = append(all, s.check(styleRules)...)
+		if !inOtherModule(dir, rel) {
+			all = append(all, s.check(moduleRules)...)
+		}
 		return nil
 	})
 	if err == nil && files == 0 {

@@ -1,6 +1,9 @@
 package lint
 
 import (
+	"os"
+	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -104,11 +107,22 @@ func TestEachLintRuleReportsOnlyViolations(t *testing.T) {
 		{"global state", root, `import "github.com/sirupsen/logrus"; func f() { logrus.StandardLogger().SetLevel(0) }`, "SetLevel changes"},
 		{"global state", root, `import "github.com/sirupsen/logrus"; var l = logrus.New(); var d = logrus.StandardLogger()`, ""},
 		{"global state", root, `import "log"; func f() { log.Println() }`, "log.Println"},
+
+		{"hidden step", root, `func f() { if wake(); done {} }`, "a line of its own"},
+		{"hidden step", root, `func f() { if n++; n > 1 {} }`, "a line of its own"},
+		{"hidden step", root, `func f() { if c <- 1; done {} }`, "a line of its own"},
+		{"hidden step", root, `func f() { if done {} else if delete(m, k); len(m) == 0 {} }`, "a line of its own"},
+		{"hidden step", root, `func f() { switch wake(); {} }`, "a line of its own"},
+		{"hidden step", root, `func f() { switch wake(); v.(type) {} }`, "a line of its own"},
+		{"hidden step", root, `func f() { if err := g(); err != nil {} }`, ""},
+		{"hidden step", root, `func f() { if n += 2; n > 1 {} }`, ""},
+		{"hidden step", root, `func f() { if g() {} }`, ""},
+		{"hidden step", inTest, `func f() { if wake(); done {} }`, ""},
 	} {
 		s, err := parse(c.file, "package x\n"+c.source)
 		require.NoError(t, err, c.source)
 		var found []string
-		for _, b := range s.check() {
+		for _, b := range s.check(slices.Concat(styleRules, moduleRules)) {
 			if b.Rule == c.rule {
 				found = append(found, b.Text)
 			}
@@ -121,6 +135,19 @@ func TestEachLintRuleReportsOnlyViolations(t *testing.T) {
 			assert.Contains(t, found[0], c.wantText)
 		}
 	}
+}
+
+func TestOnlyTheStyleRulesApplyToNestedModules(t *testing.T) {
+	dir := t.TempDir()
+	nested := filepath.Join(dir, "nested")
+	require.NoError(t, os.Mkdir(nested, 0o700))
+	require.NoError(t, os.WriteFile(filepath.Join(nested, "go.mod"), []byte("module nested"), 0o600))
+	const text = `package x; import . "strings"; func f() { if n++; n > 1 {} }`
+	require.NoError(t, os.WriteFile(filepath.Join(nested, "x.go"), []byte(text), 0o600))
+	violations, err := Check(dir)
+	require.NoError(t, err)
+	require.Len(t, violations, 1)
+	assert.Equal(t, "hidden step", violations[0].Rule)
 }
 
 func TestLintFailsIfThereAreNoGoFiles(t *testing.T) {

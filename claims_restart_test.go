@@ -73,7 +73,7 @@ func TestCancelledDrainRedeliversOnlyMessagesInFlight(t *testing.T) {
 			c.m.group.mu.Lock()
 			cl := c.m.claims[inFlight.from.key()]
 			cl.drain()
-			done, _ := cl.drained(cl.deadline)
+			done, _ := cl.drained(cl.drainDeadline)
 			cl.resume()
 			c.m.group.mu.Unlock()
 			require.True(t, done)
@@ -95,7 +95,7 @@ func TestCancelledDrainRedeliversMessagesWhoseCommitWasRejected(t *testing.T) {
 		m.group.mu.Lock()
 		cl := msg.from.claim
 		cl.drain()
-		done, _ := cl.drained(cl.deadline)
+		done, _ := cl.drained(cl.drainDeadline)
 		cl.resume()
 		m.group.mu.Unlock()
 		require.True(t, done)

@@ -43,7 +43,7 @@ type claim struct {
 	life atomic.Pointer[hooks.Claim] // nil without hooks; replaced at a restart, under the group's lock
 
 	// guarded by the group's lock
-	deadline      time.Duration // of the drain, monotonic
+	drainDeadline time.Duration // of the drain, monotonic
 	sought        bool          // a Seek is restarting it
 	seeks         start.Seeks   // those that have been read
 	nextEpoch     int64         // the epoch after that Seek, once it has been read
@@ -51,12 +51,12 @@ type claim struct {
 	givenUp       bool          // it is being released because it stalled
 	skipDrain     bool          // Release was called
 
-	mu      sync.Mutex
-	over    error        // why it ended
-	parts   []*partition // the started partitions, by number
-	handle  *Claim       // what the application holds, or nil
-	yielded bool         // handle came from Claims or Marshaler.Claim, and not only through hooks
-	fetched bool         // false for a manual claim until Messages is called
+	mu       sync.Mutex
+	over     error        // why it ended
+	parts    []*partition // the started partitions, by number
+	handle   *Claim       // what the application holds, or nil
+	yielded  bool         // handle came from Claims or Marshaler.Claim, and not only through hooks
+	fetching bool         // false for a manual claim until Messages is called
 }
 
 // newClaim creates the claim for a Start action. The caller holds the group's lock.
@@ -79,7 +79,7 @@ func newClaim(m *Marshaler, a *member.Action) *claim {
 		c.consumer = m.manual
 		c.dispatcher.Store(newDispatcher(m.cluster.clock, &m.deadline, m.manual.liveness))
 	case c.consumer != nil:
-		c.fetched = true
+		c.fetching = true
 		c.dispatcher.Store(c.consumer.dispatcher)
 	}
 	c.open.Store(c.consumer != nil)
@@ -126,11 +126,11 @@ func (c *claim) drain() {
 	c.draining.Store(true)
 	c.setHandleDraining(true)
 	c.life.Load().Drain()
-	c.deadline = c.m.cluster.clock.Now().Mono
+	c.drainDeadline = c.m.cluster.clock.Now().Mono
 	if c.consumer != nil && c.consumer.phase != over {
-		c.deadline += c.consumer.options.DrainTimeout
+		c.drainDeadline += c.consumer.options.DrainTimeout
 		if by := c.consumer.drainBy; by > 0 {
-			c.deadline = min(c.deadline, by)
+			c.drainDeadline = min(c.drainDeadline, by)
 		}
 		c.consumer.dispatcher.ready.wake() // waiting readers may take from another partition
 	}
@@ -139,7 +139,7 @@ func (c *claim) drain() {
 // resume restarts delivery after a handover was cancelled. The caller holds the group's lock.
 func (c *claim) resume() {
 	c.draining.Store(false)
-	c.deadline, c.givenUp = 0, false
+	c.drainDeadline, c.givenUp = 0, false
 	if life := c.life.Load(); life != nil {
 		c.setHandleDraining(!life.Resume())
 		c.followHooks()
@@ -197,7 +197,7 @@ func (c *claim) leave() {
 // lock.
 func (c *claim) abandon() {
 	c.leave()
-	c.deadline = 0
+	c.drainDeadline = 0
 	clock.Notify(c.m.kick)
 }
 
@@ -209,8 +209,8 @@ func (c *claim) drained(now time.Duration) (done bool, deadline time.Duration) {
 	}
 	if !c.life.Load().Settled() {
 		busy := c.inFlight()
-		if busy > 0 && now < c.deadline && !c.skipDrain {
-			return false, c.deadline
+		if busy > 0 && now < c.drainDeadline && !c.skipDrain {
+			return false, c.drainDeadline
 		}
 		if busy > 0 && !c.skipDrain {
 			c.drainTimedOut = true
@@ -235,7 +235,7 @@ func (c *claim) describeTimeout(inFlight int) string {
 	text := fmt.Sprintf("drain timed out: handing %s over with %d messages uncommitted; %s", problems.KeyName(c.key), inFlight, c.describeRedelivery())
 	if c.consumer.runner.Load() == nil {
 		text += "; " + problems.Drain{
-			Timeout: c.consumer.options.DrainTimeout, CutShort: c.deadline == c.consumer.drainBy,
+			Timeout: c.consumer.options.DrainTimeout, CutShort: c.drainDeadline == c.consumer.drainBy,
 			Manual: c.consumer.pins != nil, HasClaim: c.hasHandle(), HasHooks: c.consumer.lifecycle != nil,
 		}.Advice()
 	}
@@ -381,7 +381,7 @@ func (c *claim) takeBack() {
 func (c *claim) isFetched() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.fetched
+	return c.fetching
 }
 
 // isOver reports whether the claim has ended.
@@ -477,8 +477,8 @@ func (c *claim) stopHandle() {
 // startFetching starts to fetch the partitions of a manual claim.
 func (c *claim) startFetching() {
 	c.mu.Lock()
-	fetched := c.fetched
-	c.fetched = true
+	fetched := c.fetching
+	c.fetching = true
 	parts := slices.Clone(c.parts)
 	c.mu.Unlock()
 	if !fetched {
@@ -514,7 +514,7 @@ func (c *claim) requestRelease(g *Claim) (changed <-chan struct{}, err error) {
 	case g.ctx.Err() != nil:
 	case m.member == nil || m.claims[c.key] != c:
 		return nil, ErrClaimLost
-	case c.deadline > 0: // it is being handed over
+	case c.drainDeadline > 0: // it is being handed over
 		c.skipDrain = true
 	case c.consumer.pins != nil:
 		c.skipDrain = true

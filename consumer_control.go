@@ -87,7 +87,7 @@ func (c *claim) obey(controls *extension.Controls, after int64) {
 			if skip.At > after && skip.TopicID.Same(p.topicID) {
 				suspend()
 				p.skip(skip.Offset)
-				c.m.flush = true
+				c.m.flushWanted = true
 				clock.Notify(c.m.kick)
 			}
 		}

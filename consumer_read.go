@@ -308,7 +308,7 @@ func (m *Marshaler) flushUntil(ctx context.Context, check func() (done bool, err
 		done, err := check()
 		changed := m.changed
 		if err == nil && !done && pause == nil {
-			m.flush = true
+			m.flushWanted = true
 			m.group.Hurry()
 		}
 		m.group.mu.Unlock()

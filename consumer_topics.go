@@ -274,7 +274,7 @@ func (c *Consumer) publishTopicClaims() {
 			held[cl.key.Topic] = true
 		}
 	}
-	c.topics.set(held)
+	c.topicClaims.set(held)
 }
 
 // TopicClaims returns a channel that receives the full set of claimed topics whenever it changes. It
@@ -293,7 +293,7 @@ func (c *Consumer) publishTopicClaims() {
 // To run code when a claim starts or ends, use [ClaimHooks].
 func (c *Consumer) TopicClaims() <-chan map[string]bool {
 	c.mustBeReal()
-	return c.topics.channel
+	return c.topicClaims.channel
 }
 
 // GetCurrentTopicClaims returns the latest map of [Consumer.TopicClaims], even after Terminate. It
@@ -308,7 +308,7 @@ func (c *Consumer) GetCurrentTopicClaims() (map[string]bool, error) {
 	if !c.options.ClaimEntireTopic {
 		return nil, errors.New("marshal: GetCurrentTopicClaims requires ClaimEntireTopic")
 	}
-	return c.topics.get(), nil
+	return c.topicClaims.get(), nil
 }
 
 // mixedWith returns the topics on which a member and this consumer disagree about ClaimEntireTopic.

@@ -120,7 +120,7 @@ func (c *claim) awaitHooks() {
 	}
 	c.open.Store(false)
 	c.life.Store(c.consumer.lifecycle.Add(c.key, c.token))
-	if c.deadline > 0 {
+	if c.drainDeadline > 0 {
 		c.life.Load().Drain()
 	}
 	if !c.consumer.options.CoPartition {
@@ -146,7 +146,7 @@ func (c *claim) beginHooks(p *partition) {
 	c.mu.Lock()
 	c.handle = g
 	c.mu.Unlock()
-	g.setDraining(c.deadline > 0)
+	g.setDraining(c.drainDeadline > 0)
 	g.life.Begin(hooks.Functions[*Claim](c.consumer.hooks).Bind(g))
 }
 

@@ -79,10 +79,10 @@ type Marshaler struct {
 	movedAt         map[lease.Key]int64 // where each partition was last released as unfit
 	stalled         []lease.Key         // sorted claims that balancing must not move
 	seeks           pendingSeeks        // seeks that callers are waiting for
-	armed           time.Duration       // when the loop's timer fires
-	wake            time.Duration       // when the member's next tick is due
+	timerAt         time.Duration       // when the loop's timer fires
+	tickAt          time.Duration       // when the member's next tick is due
 	boot            time.Duration       // the boot clock at the last tick
-	gatherAt        time.Duration       // when the loop next checks the partitions
+	checkAt         time.Duration       // when the loop next checks the partitions
 	cadence         member.Cadence      // which of those checks write changed offsets
 	joined          chan struct{}       // closed when the first Join is read back
 	isJoined        bool
@@ -91,10 +91,10 @@ type Marshaler struct {
 	leaving         bool
 	outdated        bool          // the group uses a newer protocol; never rejoin
 	changed         chan struct{} // closed and replaced when an own record is read
-	flush           bool          // a caller is waiting for a heartbeat
+	flushWanted     bool          // a caller is waiting for a heartbeat
 	collecting      uint64        // counts the rounds in which the loop has begun to collect offsets
 	collected       uint64        // the latest of them that the member has been told
-	flushed         time.Duration // when that heartbeat was queued; 0 once read back
+	flushQueuedAt   time.Duration // when that heartbeat was queued; 0 once read back
 
 	transactions *transaction.Committer // nil until a consumer has ExactlyOnce
 
@@ -184,7 +184,7 @@ func (m *Marshaler) rejoin() {
 	_, _ = rand.Read(id[:]) // never fails
 	_, _ = rand.Read(seed[:])
 	now := m.cluster.clock.Tick()
-	m.instance, m.flushed = id, 0
+	m.instance, m.flushQueuedAt = id, 0
 	m.notices.noteParked(m.group.Log().World())
 	m.member = member.New(member.Config{
 		Instance: id, Group: m.groupID, Client: m.clientID, Host: m.host,

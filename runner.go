@@ -429,7 +429,7 @@ func (g runGroup) Update(f func(*lease.World, *extension.State) []lease.Directiv
 func (g runGroup) Flush() {
 	g.m.group.mu.Lock()
 	defer g.m.group.mu.Unlock()
-	g.m.flush = true
+	g.m.flushWanted = true
 	clock.Notify(g.m.kick)
 }
 

@@ -23,13 +23,14 @@ import (
 // claim is the runtime state of one lease, on a partition or a whole topic. It lives from the
 // member's Start action to its Stop or Finish.
 type claim struct {
-	m          *Marshaler
-	consumer   *Consumer // nil if no consumer reads it
-	key        lease.Key
-	epoch      int64
-	token      int64
-	unread     bool                     // kept for a restart
-	inherited  bool                     // from a forwarder that had lost its service
+	m         *Marshaler
+	consumer  *Consumer // nil if no consumer reads it
+	key       lease.Key
+	epoch     int64
+	token     int64
+	unread    bool // kept for a restart
+	inherited bool // from a forwarder that had lost its service
+
 	handedOver map[int32]bool           // partitions whose final offset came with the handover
 	resought   map[int32]bool           // partitions whose offset comes from a Seek that was just read
 	carried    map[int32]start.Position // offsets from the claim that this one continues in this process
@@ -44,12 +45,13 @@ type claim struct {
 
 	// guarded by the group's lock
 	drainDeadline time.Duration // of the drain, monotonic
-	sought        bool          // a Seek is restarting it
-	seeks         start.Seeks   // those that have been read
-	nextEpoch     int64         // the epoch after that Seek, once it has been read
 	drainTimedOut bool          // the drain ended at its deadline
-	givenUp       bool          // it is being released because it stalled
 	skipDrain     bool          // Release was called
+	givenUp       bool          // it is being released because it stalled
+
+	sought    bool        // a Seek is restarting it
+	seeks     start.Seeks // those that have been read
+	nextEpoch int64       // the epoch after that Seek, once it has been read
 
 	mu       sync.Mutex
 	over     error        // why it ended

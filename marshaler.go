@@ -35,6 +35,9 @@ type Marshaler struct {
 	clientID, groupID string
 	ownsCluster       bool
 	host              string
+	group             *group // set once, before the Marshaler is shared
+	received          *groupoffsets.Received
+	forwarder         *withdraw.Forwarder // nil except in "marshal forward"; set like group, and guarded by its lock
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -52,50 +55,53 @@ type Marshaler struct {
 	closing bool
 	closed  chan struct{}
 
-	group     *group // set once, before the Marshaler is shared
-	received  *groupoffsets.Received
-	forwarder *withdraw.Forwarder // nil except in "marshal forward"; set like group, and guarded by its lock
-
 	// The remaining fields are guarded by group.mu.
-	member    *member.Member // nil before the first instance and between instances
-	instance  lease.InstanceID
-	controls  appliedControls
-	replays   replayFollower
-	notices   membershipNotices
+	member   *member.Member // nil before the first instance and between instances
+	instance lease.InstanceID
+	outdated bool // the group uses a newer protocol; never rejoin
+
+	joined   chan struct{} // closed when the first Join is read back
+	isJoined bool
+	leaving  bool
+	left     chan struct{} // closed when the member has left
+	hasLeft  bool
+
 	consumers []*Consumer
 	numbered  int // the number of consumers ever created
 	// Consumers up to this number have had their first assignment in this instance.
 	assigned int
 	manual   *Consumer // holds manual claims; created on demand, and also in consumers
 	unpinned bool      // a manual claim ended and the member has not been told
-	claims   map[lease.Key]*claim
+
+	claims map[lease.Key]*claim
 	// Ended claims whose keys this member still owns. They restart, some only once the outcome of a
 	// Release is known.
 	ended map[lease.Key]*claim
+
 	// Keys just handed over to this member, whose offsets cannot have been reset in between.
 	handedOver      map[lease.Key]bool
-	releasedOffsets map[lease.Key]bool  // partitions whose offset came with the latest Releases
-	resought        map[lease.Key]bool  // owned keys whose offset or epoch a seek just changed
-	movedAt         map[lease.Key]int64 // where each partition was last released as unfit
-	stalled         []lease.Key         // sorted claims that balancing must not move
-	seeks           pendingSeeks        // seeks that callers are waiting for
-	timerAt         time.Duration       // when the loop's timer fires
-	tickAt          time.Duration       // when the member's next tick is due
-	boot            time.Duration       // the boot clock at the last tick
-	checkAt         time.Duration       // when the loop next checks the partitions
-	cadence         member.Cadence      // which of those checks write changed offsets
-	joined          chan struct{}       // closed when the first Join is read back
-	isJoined        bool
-	left            chan struct{} // closed when the member has left
-	hasLeft         bool
-	leaving         bool
-	outdated        bool          // the group uses a newer protocol; never rejoin
-	changed         chan struct{} // closed and replaced when an own record is read
-	flushWanted     bool          // a caller is waiting for a heartbeat
-	collecting      uint64        // counts the rounds in which the loop has begun to collect offsets
-	collected       uint64        // the latest of them that the member has been told
-	flushQueuedAt   time.Duration // when that heartbeat was queued; 0 once read back
+	releasedOffsets map[lease.Key]bool // partitions whose offset came with the latest Releases
+	resought        map[lease.Key]bool // owned keys whose offset or epoch a seek just changed
 
+	movedAt map[lease.Key]int64 // where each partition was last released as unfit
+	stalled []lease.Key         // sorted claims that balancing must not move
+
+	timerAt time.Duration  // when the loop's timer fires
+	tickAt  time.Duration  // when the member's next tick is due
+	checkAt time.Duration  // when the loop next checks the partitions
+	cadence member.Cadence // which of those checks write changed offsets
+	boot    time.Duration  // the boot clock at the last tick
+
+	flushWanted   bool          // a caller is waiting for a heartbeat
+	flushQueuedAt time.Duration // when that heartbeat was queued; 0 once read back
+	collecting    uint64        // counts the rounds in which the loop has begun to collect offsets
+	collected     uint64        // the latest of them that the member has been told
+	changed       chan struct{} // closed and replaced when an own record is read
+
+	controls     appliedControls
+	replays      replayFollower
+	notices      membershipNotices
+	seeks        pendingSeeks           // seeks that callers are waiting for
 	transactions *transaction.Committer // nil until a consumer has ExactlyOnce
 
 	// used only by the loop

@@ -164,6 +164,9 @@ func (c *Claim) Release(ctx context.Context, next int64) error {
 	if c.ctx.Err() != nil {
 		return context.Cause(c.ctx)
 	}
+
+	// Settle the offset before asking for the release. The loop may complete the release at once,
+	// with the offset that the partition has then.
 	if next != lease.NoProgress {
 		p, err := c.only()
 		if err == nil {
@@ -179,13 +182,16 @@ func (c *Claim) Release(ctx context.Context, next int64) error {
 	if err := cl.flushForConsumer(ctx); err != nil {
 		return err
 	}
+
+	// Ask again after each change, until the claim ends. The request may have joined a handover
+	// that is then called off, which leaves the claim running.
 	for {
 		changed, err := cl.requestRelease(c)
 		if err != nil {
 			return err
 		}
 		clock.Notify(cl.m.kick)
-		if c.life.Owns(ctx) {
+		if c.life.Owns(ctx) { // the release waits for the hook that has called it
 			return nil
 		}
 		select {

@@ -21,8 +21,21 @@ import (
 )
 
 // claim is the runtime state of one lease, on a partition or a whole topic. It lives from the
-// member's Start action to its Stop or Finish.
+// member's Start action to its Stop or Finish, in these stages:
+//
+//  1. newClaim creates it without partitions, because finding their offsets may need Kafka. The
+//     starter adds each one later, through begin.
+//  2. It delivers while open is set. With hooks, followHooks sets that after OnAssigned.
+//  3. For a handover, drain clears open. The loop then calls drained until nothing is in flight or
+//     the time is up, and OnRevoked has returned. Only then does it read the final offsets for the
+//     Release. If the handover is called off, resume goes back to stage 2.
+//  4. stopDelivery and end finish it, once the Release has been read back. A lost claim comes here
+//     straight from any stage.
+//
+// restart goes back to stage 1 under the same lease, when the messages must be delivered again.
+// leave stops delivery and commits for a terminated consumer, while the member still has the lease.
 type claim struct {
+	// newClaim sets these, and they never change. A new epoch or consumer gets a new claim.
 	m         *Marshaler
 	consumer  *Consumer // nil if no consumer reads it
 	key       lease.Key
@@ -31,28 +44,35 @@ type claim struct {
 	unread    bool // kept for a restart
 	inherited bool // from a forwarder that had lost its service
 
-	handedOver map[int32]bool           // partitions whose final offset came with the handover
-	resought   map[int32]bool           // partitions whose offset comes from a Seek that was just read
-	carried    map[int32]start.Position // offsets from the claim that this one continues in this process
+	// Where the partitions start, by partition number. The first two never change either. A restart
+	// replaces carried, under the group's lock.
+	handedOver map[int32]bool           // the final offset came with the handover
+	resought   map[int32]bool           // the offset comes from a Seek that was just read
+	carried    map[int32]start.Position // how far this process had come before
 
-	// open allows delivery: the world state has the lease and no Release is under way. It changes
-	// under the group's lock.
+	// Delivery and commits read these without the group's lock, but open and draining change only
+	// under it. open is the claim's gate: a message is delivered only while it is set, and while
+	// the lease is valid. draining makes each commit wake the loop, which ends the drain.
 	open       atomic.Bool
 	draining   atomic.Bool
 	dispatcher atomic.Pointer[dispatcher] // replaced under the old dispatcher's lock
 
 	life atomic.Pointer[hooks.Claim] // nil without hooks; replaced at a restart, under the group's lock
 
-	// guarded by the group's lock
-	drainDeadline time.Duration // of the drain, monotonic
+	// The handover, guarded by the group's lock. draining is cleared when the drain is complete, but
+	// drainDeadline stays set while the Release is on its way. So it tells that a handover is under way.
+	drainDeadline time.Duration // monotonic
 	drainTimedOut bool          // the drain ended at its deadline
-	skipDrain     bool          // Release was called
+	skipDrain     bool          // Release was called, so the drain waits for no message
 	givenUp       bool          // it is being released because it stalled
 
-	sought    bool        // a Seek is restarting it
+	// Seeks, guarded by the group's lock. A Seek ends the claim, and the member starts another
+	// under a new epoch. nextEpoch lets newClaim see that no other owner came between the two.
+	sought    bool        // a Seek is restarting it, so its end is not reported as a loss
 	seeks     start.Seeks // those that have been read
-	nextEpoch int64       // the epoch after that Seek, once it has been read
+	nextEpoch int64       // the epoch after the latest of them
 
+	// mu guards the rest. Once over is set, no partition is added, so end misses none.
 	mu       sync.Mutex
 	over     error        // why it ended
 	parts    []*partition // the started partitions, by number
@@ -124,6 +144,8 @@ func (c *claim) resumeOffsets() map[int32]start.Position {
 // drain stops delivery and sets the deadline for messages in flight. The caller holds the group's
 // lock.
 func (c *claim) drain() {
+	// Close the gate before anything is counted. A message that has passed it is then in flight,
+	// and no other can follow.
 	c.open.Store(false)
 	c.draining.Store(true)
 	c.setHandleDraining(true)
@@ -169,6 +191,8 @@ func (c *claim) redeliver(err error) {
 
 // end follows stopDelivery. Later commits return err. The caller holds the group's lock.
 func (c *claim) end(err error) {
+	// noteInterruption skips ended partitions, so it comes first. The hooks come after the
+	// partitions, because OnLost waits for the handlers that ending those cancels.
 	c.noteInterruption()
 	c.mu.Lock()
 	c.over = err
@@ -209,6 +233,10 @@ func (c *claim) drained(now time.Duration) (done bool, deadline time.Duration) {
 	if !c.draining.Load() {
 		return false, 0
 	}
+
+	// First wait for the messages in flight, and then for OnRevoked, which may save what their
+	// handlers have changed. With hooks, Settled keeps later calls from giving up on the messages a
+	// second time.
 	if !c.life.Load().Settled() {
 		busy := c.inFlight()
 		if busy > 0 && now < c.drainDeadline && !c.skipDrain {
@@ -223,8 +251,11 @@ func (c *claim) drained(now time.Duration) (done bool, deadline time.Duration) {
 	if !c.life.Load().Released() {
 		return false, 0
 	}
+
+	// Messages that the drain gave up on could still be committed during OnRevoked. Refuse that
+	// from now on, because the caller reads the final offsets next.
 	for _, p := range c.partitions() {
-		if p.ctx.Err() != nil { // no commit may succeed after the final offsets are read
+		if p.ctx.Err() != nil {
 			p.end(context.Cause(p.ctx))
 		}
 	}

@@ -19,7 +19,11 @@ type channelState struct {
 	pumping    atomic.Bool
 	retracting sync.Mutex // makes a second retract wait until the messages are requeued in order
 
-	// guarded by the dispatcher's lock
+	// The dispatcher's lock guards the rest.
+	//
+	// first and second have passed the lease check, but the application may receive them much later.
+	// They are remembered so that retract can withdraw them. A receive takes no lock, so either may
+	// be gone already. Only the pump sets second, and while it is set no other goroutine sends.
 	first    *Message      // the buffered message; nil once known to be received or withdrawn
 	second   *Message      // the message that sendAhead is sending or has just sent
 	dry      bool          // the last fill found no message
@@ -188,8 +192,11 @@ func lockSoon(mu *sync.Mutex) {
 }
 
 // sendAhead keeps a second message waiting behind the buffered one, until one is withdrawn or it
-// has sent maxSendAhead.
+// has sent maxSendAhead. A blocked send completes as soon as the application receives, so a
+// receiver that does not commit need not wait for the pump's next poll.
 func (d *dispatcher) sendAhead() {
+	// Publish both channels before second is set, so that withdrawAll can always interrupt the
+	// send.
 	withdraw, settled := make(chan struct{}), make(chan struct{})
 	d.mu.Lock()
 	d.withdraw, d.settled = withdraw, settled
@@ -197,11 +204,15 @@ func (d *dispatcher) sendAhead() {
 	defer func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		d.sent()
+		d.sent() // get skips its callback once the dispatcher has stopped
 		d.late, d.pace, d.lastOffer = false, pollPace{neededAt: d.clock.Mono()}, d.delivered
 		close(settled)
 	}()
+
 	for range maxSendAhead {
+		// Record the previous send, and take the next message, under the lock. If that send
+		// completed just as withdrawAll asked for it back, take no other: the message is now first,
+		// and withdrawAll takes it from the channel.
 		done := false
 		err := d.get(context.Background(), false, func() bool {
 			d.sent()
@@ -216,12 +227,14 @@ func (d *dispatcher) sendAhead() {
 		if err != nil { // a *PartitionError, which the channel does not carry
 			continue
 		}
+
+		// Send without the lock, which Commit and retract need while the application is busy.
 		select {
 		case d.channel <- d.second:
 		case <-withdraw:
 			d.mu.Lock()
 			d.takeBack(d.second)
-			d.second = nil // only after takeBack, because withdrawAll waits for this
+			d.second = nil // only now, because takeBack may unlock, and withdrawAll must not go on before
 			d.mu.Unlock()
 			return
 		}
@@ -262,7 +275,10 @@ func (d *dispatcher) retract() {
 
 // withdrawAll withdraws the offered messages. The caller holds d.mu, which is released meanwhile.
 func (d *dispatcher) withdrawAll() {
-	for d.second != nil { // the second goes first, or it would enter the emptied channel
+	// The second goes back first, or it would enter the emptied channel. Each goes to the front of
+	// its partition's queue, so this also restores their order. Only the pump knows whether its
+	// send has completed, so ask it to stop, and wait.
+	for d.second != nil {
 		if d.withdraw != nil {
 			close(d.withdraw)
 			d.withdraw = nil
@@ -272,6 +288,9 @@ func (d *dispatcher) withdrawAll() {
 		<-settled
 		d.mu.Lock()
 	}
+
+	// Compete with the application for the buffered message. If the application is faster, the
+	// message is in flight like any other.
 	if d.first == nil {
 		return
 	}

@@ -31,80 +31,105 @@ import (
 // Marshaler is a member of a group. Its Consumers share one lease, so a single heartbeat renews all
 // their claims. It is safe for concurrent use.
 type Marshaler struct {
+	// These are set before the Marshaler is shared, and never change.
 	cluster           *KafkaCluster
 	clientID, groupID string
 	ownsCluster       bool
 	host              string
-	group             *group // set once, before the Marshaler is shared
+	group             *group
 	received          *groupoffsets.Received
-	forwarder         *withdraw.Forwarder // nil except in "marshal forward"; set like group, and guarded by its lock
+	forwarder         *withdraw.Forwarder // nil except in "marshal forward"; group.mu guards its state
 
+	// The background goroutines run until Close cancels ctx, which it does only after leaving.
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
-	out    *coordlog.Outbox
-	kick   chan struct{} // wakes the loop
+	out    *coordlog.Outbox // the records that runProducer has yet to append
+	kick   chan struct{}    // wakes the loop
 
-	deadline leaseDeadline // the only state of the member that delivery reads
+	// deadline is a copy of the member's lease deadline, so that delivery never waits for group.mu.
+	// It is zero while there is no member.
+	deadline leaseDeadline
 
+	// These report to the application. Each is safe for concurrent use.
 	events   event.Bus[Event]
 	problems problems.Problems
-	trouble  atomic.Pointer[error] // the last append error; nil after a success
+	trouble  atomic.Pointer[error] // why records cannot be appended; nil after a success
 
-	mu      sync.Mutex // guards closing
+	// closing has a lock of its own, so that Terminated can be called with or without group.mu.
+	mu      sync.Mutex
 	closing bool
-	closed  chan struct{}
+	closed  chan struct{} // closed at the end of the first call of Close
 
-	// The remaining fields are guarded by group.mu.
+	// group.mu guards the fields from here to transactions.
+
+	// The current instance. If it ends while the Marshaler is open, as after an eviction, rejoin
+	// starts another with a new ID.
 	member   *member.Member // nil before the first instance and between instances
 	instance lease.InstanceID
 	outdated bool // the group uses a newer protocol; never rejoin
 
-	joined   chan struct{} // closed when the first Join is read back
+	// Joining and leaving. Each channel is closed once, when the flag after it is set.
+	joined   chan struct{} // the first Join has been read back
 	isJoined bool
-	leaving  bool
-	left     chan struct{} // closed when the member has left
+	leaving  bool          // leave has closed the consumers, and waits for left
+	left     chan struct{} // the instance has left, or has ended while leaving
 	hasLeft  bool
 
+	// The consumers, which are numbered from 1. One that was stopped with Terminate(false) stays
+	// listed until its RestartGrace has ended, because its claims are kept on its behalf.
 	consumers []*Consumer
-	numbered  int // the number of consumers ever created
-	// Consumers up to this number have had their first assignment in this instance.
-	assigned int
-	manual   *Consumer // holds manual claims; created on demand, and also in consumers
-	unpinned bool      // a manual claim ended and the member has not been told
+	numbered  int       // the number of the latest consumer
+	assigned  int       // consumers up to this number have had their first assignment in this instance
+	manual    *Consumer // holds manual claims; created on demand, and also in consumers
+	unpinned  bool      // a manual claim has ended, and handle has yet to tell the member
 
+	// The claims. One that ends moves from claims to ended, and stays there until the key has a new
+	// claim or this member no longer owns it. The new claim can then continue at its offsets, which
+	// may be ahead of the coordination topic.
 	claims map[lease.Key]*claim
-	// Ended claims whose keys this member still owns. They restart, some only once the outcome of a
-	// Release is known.
-	ended map[lease.Key]*claim
+	ended  map[lease.Key]*claim
 
-	// Keys just handed over to this member, whose offsets cannot have been reset in between.
-	handedOver      map[lease.Key]bool
-	releasedOffsets map[lease.Key]bool // partitions whose offset came with the latest Releases
-	resought        map[lease.Key]bool // owned keys whose offset or epoch a seek just changed
+	// What the records of the current step say about start offsets. step fills these for newClaim,
+	// and empties them before it returns.
+	handedOver      map[lease.Key]bool // keys that their owner has handed over to this member
+	releasedOffsets map[lease.Key]bool // partitions whose offset came with a Release
+	resought        map[lease.Key]bool // owned keys whose offset or epoch a Seek has changed
 
-	movedAt map[lease.Key]int64 // where each partition was last released as unfit
+	// StallTimeout. movedAt keeps one stuck message from moving its partition again and again.
+	movedAt map[lease.Key]int64 // the offset at which each partition was last released as unfit
 	stalled []lease.Key         // sorted claims that balancing must not move
 
+	// The loop's schedule, on the monotonic clock. Other goroutines also call the member, and can
+	// bring tickAt forward. If it is then before timerAt, handle wakes the loop.
 	timerAt time.Duration  // when the loop's timer fires
 	tickAt  time.Duration  // when the member's next tick is due
 	checkAt time.Duration  // when the loop next checks the partitions
 	cadence member.Cadence // which of those checks write changed offsets
-	boot    time.Duration  // the boot clock at the last tick
+	boot    time.Duration  // the boot clock at the last tick, which reveals a suspended machine
 
-	flushWanted   bool          // a caller is waiting for a heartbeat
-	flushQueuedAt time.Duration // when that heartbeat was queued; 0 once read back
-	collecting    uint64        // counts the rounds in which the loop has begun to collect offsets
-	collected     uint64        // the latest of them that the member has been told
-	changed       chan struct{} // closed and replaced when an own record is read
+	// Flushing. A caller that needs its offsets in the coordination topic sets flushWanted, wakes the
+	// loop and waits on changed. The loop collects the offsets and queues a heartbeat. It then holds
+	// further requests back until one of the member's records is read, so concurrent callers share
+	// a heartbeat. That one may lack a caller's latest offsets, so each checks and may ask again.
+	//
+	// The loop collects without the lock, so a round can be under way while a caller holds it. The
+	// caller notes collecting. Once collected is above that, the member has offsets that were read
+	// after the caller's note.
+	flushWanted   bool
+	flushQueuedAt time.Duration // 0 unless requests are being held back
+	collecting    uint64        // the number of rounds that have begun
+	collected     uint64        // the latest round whose offsets the member has
+	changed       chan struct{} // see notifyWaiters; a caller takes it under the same lock as its check
 
+	// Features that keep their own state.
 	controls     appliedControls
 	replays      replayFollower
 	notices      membershipNotices
 	seeks        pendingSeeks           // seeks that callers are waiting for
 	transactions *transaction.Committer // nil until a consumer has ExactlyOnce
 
-	// used only by the loop
+	// The report of why partitions are stuck, for "marshal why". Only the loop uses these.
 	conditions         extension.ConditionReport
 	conditionsChecked  bool // a consumer has looked since conditions was encoded
 	conditionPublisher extension.ConditionPublisher
@@ -277,9 +302,13 @@ func (m *Marshaler) Close(ctx context.Context) error {
 	if ctx == nil {
 		return ErrNilContext
 	}
+	// Close waits for the hooks, so a hook that calls it must not wait in turn.
 	if m.cluster.hooks.Detach(ctx, m, m.Close) {
 		return nil
 	}
+
+	// Only the first caller closes. Once closing is set, no consumer is added and no instance
+	// starts, so leave misses none.
 	m.mu.Lock()
 	if m.closing {
 		m.mu.Unlock()
@@ -292,20 +321,33 @@ func (m *Marshaler) Close(ctx context.Context) error {
 	}
 	m.closing = true
 	m.mu.Unlock()
+
+	// Leave while the loop and the producer still run, because they finish the drains and write the
+	// records.
 	err := m.leave(ctx)
 	m.commitReceived(ctx)
+
+	// Stop the goroutines. They take the group's lock, so wait for them without it. If the Leave
+	// was not confirmed, end stops the claims that remain.
 	m.cancel()
 	m.wg.Wait()
 	m.group.mu.Lock()
 	m.end("terminated")
 	m.group.members = slices.DeleteFunc(m.group.members, func(o *Marshaler) bool { return o == m })
 	m.group.mu.Unlock()
+
+	// The cluster must forget the Marshaler before it closes. It closes each one that it knows, and
+	// that second call would wait for this one.
 	m.cluster.forget(m)
 	m.group.Release()
 	if m.ownsCluster {
 		err = errors.Join(err, m.cluster.Close(ctx))
 	}
-	close(m.closed) // after the log is flushed, because the process may exit when a second call returns
+
+	// The process may exit when a second call returns, so let it return only after closing the
+	// cluster has flushed the application log. The subscriptions to Events end after that, so that
+	// none can begin in between and never end.
+	close(m.closed)
 	m.events.EndAll()
 	return err
 }
@@ -315,6 +357,9 @@ func (m *Marshaler) Close(ctx context.Context) error {
 func (m *Marshaler) leave(ctx context.Context) error {
 	drainCtx, cancel := withEarlierDeadline(ctx)
 	defer cancel()
+
+	// Close the consumers first, while the lease still lets them drain and hand over. They close
+	// side by side, so that a slow one does not use up the time of the others.
 	m.group.mu.Lock()
 	consumers := slices.Clone(m.consumers)
 	m.group.mu.Unlock()
@@ -324,6 +369,10 @@ func (m *Marshaler) leave(ctx context.Context) error {
 		wg.Go(func() { errs[i] = c.Close(drainCtx) })
 	}
 	wg.Wait()
+
+	// Ask for the Leave. One record speaks for all consumers, so it keeps claims if any consumer
+	// does, for the longest RestartGrace. leaving makes end close left too, so the waits below also
+	// finish if the instance is evicted first.
 	m.group.mu.Lock()
 	m.leaving = true
 	now := m.cluster.clock.Now()
@@ -339,6 +388,10 @@ func (m *Marshaler) leave(ctx context.Context) error {
 	}
 	m.handle(m.member.Leave(keep, grace, now))
 	m.group.mu.Unlock()
+
+	// Wait until the Leave is read back, and then for a snapshot, which closing the cluster would
+	// cut off. If time runs short, Abandon writes the Leave without waiting for drains. Without
+	// that record, the other members would have to wait for the lease to expire.
 	select {
 	case <-m.left:
 		m.group.AwaitSnapshot(drainCtx)
@@ -375,6 +428,10 @@ func (m *Marshaler) enqueue(a *member.Append) { m.out.Add(a, wire.AppendRecord(n
 
 // runProducer appends the queued records in order and retries until they are acknowledged. An
 // acknowledgement only means that a record is stored; its effect is known when it is read back.
+//
+// It sends one append at a time, because the world state ignores a record that arrives after a
+// later one of the same instance. The same rule makes a retry harmless if the broker has already
+// stored the records.
 func (m *Marshaler) runProducer(ctx context.Context) {
 	p := m.cluster.client.NewProducer(m.cluster.settings.topic, m.group.Shard())
 	defer p.Close()
@@ -401,12 +458,15 @@ func (m *Marshaler) runProducer(ctx context.Context) {
 			limit = coordlog.MaxAppendRecords
 			backoff.Reset()
 			m.problems.Clear(cannotWrite)
+			// Done fails if the instance has ended meanwhile. The next one numbers its records from
+			// the start, and must not take this acknowledgement for its own.
 			if m.out.Done(len(items), generation) {
 				m.acked(items[len(items)-1].Seq)
 			}
 		case errors.Is(err, kafka.ErrTooLarge) && len(items) > 1:
 			limit = 1 // find the record that is too large
 		case errors.Is(err, kafka.ErrTooLarge):
+			// No retry can help, and the record would hold up the heartbeats behind it. So drop it.
 			limit = coordlog.MaxAppendRecords
 			if m.out.Done(1, generation) {
 				m.rejected(items[0].Seq)

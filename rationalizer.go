@@ -21,8 +21,18 @@ import (
 // group's records, in order, to that group's world state, which holds the members, their claims and the
 // committed offsets. Every process applies the same records, so all of them reach the same state.
 //
-// This file passes the results on to the Marshalers of this process. The read loop is in
-// internal/coord/follow/rationalizer.go, and the effect of each record in internal/protocol/lease.
+// This file passes the results on to the Marshalers of this process. For each fetch response, the
+// rationalizer takes a group's lock at that group's first record. It applies each record and calls
+// Applied. After the last one it calls Step, and only then unlocks. So whoever else takes the lock
+// finds members that have reacted to all those records. A claim that the world state has ended, for
+// example, has been stopped.
+//
+// A member's own records reach it in the same way, and it gains nothing by one until it has read it
+// back. Another member's record may have come first. The records of the replay before a join reach
+// no member, which starts from the resulting world state.
+//
+// The read loop is in internal/coord/follow/rationalizer.go, and the effect of each record in
+// internal/protocol/lease.
 
 // group connects the world state of a group, which package follow maintains, to the group's members
 // in this process. It checks each record for a foreign author and steps the members.
@@ -50,21 +60,23 @@ func (c *KafkaCluster) newGroup(g *follow.Group) follow.Listener {
 // groupOf returns what newGroup made for g.
 func groupOf(g *follow.Group) *group { return g.Listener().(*group) }
 
-// Step passes the events of new records to each local member.
+// Step passes the events of a whole fetch response to each local member. A member therefore decides
+// from the latest state, and does not act on one that a later record has already changed.
 func (g *group) Step(events []lease.Event, now member.Now) {
 	for _, m := range g.members {
 		m.step(events, now)
 	}
 }
 
-// Lost ends each local member's instance, and with it its claims.
+// Lost ends each local member's instance, and with it its claims. The world state that granted them
+// has been discarded, so no record will end them.
 func (g *group) Lost(reason string) {
 	for _, m := range g.members {
 		m.end(reason)
 	}
 }
 
-// Restored lets the local members join again.
+// Restored lets the local members join again, now that the world state has been rebuilt.
 func (g *group) Restored() {
 	for _, m := range g.members {
 		m.rejoin()

@@ -44,8 +44,12 @@ func (s batchBacklog) consume(b *testEnv, total int) (sizes []int, warnings []st
 	m := b.marshaler("a", marshal.WithLogger(log))
 	ctx, stop := context.WithTimeout(b.t.Context(), 5*time.Minute)
 	defer stop()
+	c := b.consumer(m, s.consumer, "t")
+	// Let every partition fetch. Otherwise the first batch has only those that were quickest, and the
+	// rest go on in batches of their own.
+	time.Sleep(time.Second)
 	var mu sync.Mutex
-	require.NoError(b.t, b.consumer(m, s.consumer, "t").RunBatch(ctx, func(_ context.Context, ms []*marshal.Message) error {
+	require.NoError(b.t, c.RunBatch(ctx, func(_ context.Context, ms []*marshal.Message) error {
 		time.Sleep(200 * time.Millisecond)
 		mu.Lock()
 		defer mu.Unlock()

@@ -267,6 +267,12 @@ func TestHandoverAfterAnUncheckedElectionReadsOneBatchOutsideItsRack(t *testing.
 		for partition := range int32(partitions) {
 			e.produce(partition, backlog)
 		}
+		// The limit holds for each request, and the partitions start one after another. A slow hook
+		// holds the first request back until it can include them all.
+		o.Hooks = &marshal.ClaimHooks{OnAssigned: func(context.Context, *marshal.Claim) error {
+			time.Sleep(time.Millisecond)
+			return nil
+		}}
 		next := e.replace(first, "next", "rack", o)
 		eventually(t, "the backlog", func() bool { return next.read.count() == partitions*backlog })
 		assert.LessOrEqual(t, e.counts().byLeader, batchRecords, "records from the leader")

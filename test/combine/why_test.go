@@ -205,7 +205,15 @@ func TestWhyDoesNotMistakeSimultaneousTimeoutsForATotalOutage(t *testing.T) {
 func TestWhyReportsTheTruePercentageOfDeadLettersInABacklog(t *testing.T) {
 	withFixture(t, 4, func(t *testing.T, s *fixture) {
 		s.ro.DeadLetterTopic = "dlq"
-		s.handleBacklog(badOffsetPatterns["last"], marshal.Permanent(errShardDown))
+		s.handleBacklog(func(offset int64) bool {
+			bad := badOffsetPatterns["last"](offset)
+			if bad {
+				// One partition may be far ahead. The successes of the others must not come between the dead
+				// letters, because the rate starts anew after 20 successes for each.
+				time.Sleep(time.Second)
+			}
+			return bad
+		}, marshal.Permanent(errShardDown))
 		why := s.why()
 		assert.Regexp(t, exactly(`warning dead_lettering: 2% of the recent messages have become dead letters, 20 per minute`), why)
 		assert.NotContains(t, why, "pause")

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -54,10 +55,12 @@ func (d nameDialer) Dial(network, addr string) (net.Conn, error) {
 }
 
 // follows returns the option with which a client follows the DNS name when it moves.
-func (f *failover) follows() marshal.Option {
+func (f *failover) follows() marshal.Option { return marshal.WithSaramaConfig(f.followerConfig()) }
+
+func (f *failover) followerConfig() *sarama.Config {
 	config := f.name.Config("follower")
 	config.Net.Proxy.Dialer = nameDialer{f.name}
-	return marshal.WithSaramaConfig(config)
+	return config
 }
 
 // lose shuts the source cluster off, copies its offsets to the mirror, and moves the DNS name there.
@@ -365,6 +368,21 @@ func TestFailoverRefusesACompactedCoordinationTopic(t *testing.T) {
 		require.NoError(t, f.mirror.DeleteTopic(marshal.MarshalTopic))
 		f.mirror.WaitCommitted("t", 0, 700)
 		assert.Equal(t, 1200, k.count())
+	})
+}
+
+// Marshal waits 5 s for the topic's settings, however short the Net timeouts are.
+func TestFailoverGetsPastLateSettingsDespiteShortNetTimeouts(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newFailover(t)
+		require.NoError(t, f.mirror.CreateTopic(marshal.MarshalTopic, 32, nil))
+		f.mirror.Faults().Add(testutil.Fault{Client: "follower", Keys: []kmsg.Key{kmsg.DescribeConfigs}, Do: testutil.DelayRequests})
+		config := f.followerConfig()
+		config.Net.DialTimeout, config.Net.ReadTimeout = time.Second, time.Second
+		collect(t, f.consumer(f.marshaler("a", marshal.WithSaramaConfig(config)), marshal.ConsumerOptions{}, "t"))
+		f.WaitCommitted("t", 0, 600)
+		f.failOver()
+		f.mirror.WaitCommitted("t", 0, 700)
 	})
 }
 

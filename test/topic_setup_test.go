@@ -133,6 +133,49 @@ func TestTopicIsNotCreatedOnAForgottenConnection(t *testing.T) {
 	})
 }
 
+func TestLostRequestToCreateTheTopicIsRepeatedAfterTenMinutes(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.CreateTopics}, Do: testutil.Drop, Count: 1})
+		began := time.Now()
+		c, err := marshal.DialContext(within(t, 15*time.Minute), "a", b.Addrs(), b.network(), marshal.WithLogger(testutil.Logger(t)))
+		require.NoError(t, err)
+		defer c.Terminate()
+		assert.InDelta(t, 10, time.Since(began).Minutes(), 1)
+	})
+}
+
+// The group's shard is the first partition that the topic lacks.
+func TestGroupInShardOneGrowsATopicThatComesBackWithOnePartition(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		m, err := marshal.NewMarshaler("a", testenv.GroupsInShard(1, "g", 1)[0], b.Addrs(), b.network(), marshal.WithLogger(testutil.Logger(t)))
+		require.NoError(t, err)
+		defer m.Terminate()
+		b.recreateSmall(nil)
+		eventually(t, "the partitions", func() bool { return len(b.Kfake().PartitionInfos(marshal.MarshalTopic)) == lease.Shards })
+		healthy(t, m)
+	})
+}
+
+func TestRunningWorkerWarnsOfWeakSettingsOfARecreatedTopic(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		log, seen := testenv.CaptureLogs(t)
+		b.marshaler("a", marshal.WithLogger(log))
+		b.recreateSmall(map[string]string{"message.timestamp.type": "CreateTime"})
+		assert.True(t, seen.WaitFor("warning", "message.timestamp.type is CreateTime"))
+	})
+}
+
+// recreateSmall replaces the coordination topic with one of a single partition. It holds the requests of
+// client "a" meanwhile, which would otherwise create the topic itself.
+func (b *testEnv) recreateSmall(settings map[string]string) {
+	held := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze})
+	defer held.Remove()
+	require.NoError(b.t, b.RecreateTopic(marshal.MarshalTopic, 1, settings))
+}
+
 func TestWorkerPausesBetweenChecksOfAnotherApplicationsTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)

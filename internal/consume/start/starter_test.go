@@ -54,6 +54,7 @@ type fake struct {
 type result struct {
 	begun, sought, unrecorded bool
 	next                      int64
+	reached                   int32
 	finished                  fetch.Finished
 }
 
@@ -76,7 +77,7 @@ func (f *fake) Pending() ([]Partition, bool) {
 func (f *fake) Begin(_ int32, at Position, unrecorded bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.result = result{begun: true, unrecorded: unrecorded, next: at.Next}
+	f.result = result{begun: true, unrecorded: unrecorded, next: at.Next, reached: at.Reached}
 	if at.Finished.Ranges != nil || at.Finished.Withdrawing {
 		f.result.finished = at.Finished
 	}
@@ -187,6 +188,20 @@ func TestClaimStartsFromTheRecordedOffsetKafkasOffsetOrTheStartPolicy(t *testing
 			test.given(f)
 			f.run(t)
 			assert.Equal(t, test.want, f.outcome(), name)
+		})
+	}
+}
+
+// After a crash, Kafka's copy is behind the group's offset. Only the group's leader epoch can then show a truncation.
+func TestOffsetWithoutATopicIDKeepsItsLeaderEpochIfKafkaHasOne(t *testing.T) {
+	const recorded = 3
+	for inKafka, want := range map[int32]int32{1: recorded, 0: 0} { // without one, the topic may have been re-created
+		synctest.Test(t, func(t *testing.T) {
+			f := &fake{group: offsetstest.NewGroup()}
+			f.group.ClaimReached(key, lease.TopicID{}, 10, recorded)
+			f.kafka.Set(kafka.Committed{Topic: "t", Offset: 8, Reached: inKafka, Metadata: f.store().Metadata(lease.TopicID{}, 1)})
+			f.run(t)
+			assert.Equal(t, result{begun: true, next: 10, reached: want}, f.outcome())
 		})
 	}
 }

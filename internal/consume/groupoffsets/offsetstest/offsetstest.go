@@ -152,6 +152,17 @@ func (g *Group) Claim(key lease.Key, topicID lease.TopicID, next int64, finished
 	}
 }
 
+// ClaimReached claims a partition, and reports an offset for it with reached as in lease.Progress.
+func (g *Group) ClaimReached(key lease.Key, topicID lease.TopicID, next int64, reached int32) {
+	g.Claim(key, topicID, lease.NoProgress, "")
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.write(lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{Topics: []lease.TopicProgress{{
+		Topic: key.Topic, TopicID: topicID, Partitions: []int32{key.Partition},
+		Epochs: []int64{g.world.Last()}, Next: []int64{next}, Reached: []int32{reached},
+	}}}})
+}
+
 // Release frees a partition that was claimed.
 func (g *Group) Release(key lease.Key) {
 	g.mu.Lock()

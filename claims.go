@@ -165,8 +165,9 @@ func (c *Claim) Release(ctx context.Context, next int64) error {
 		return context.Cause(c.ctx)
 	}
 
-	// Settle the offset before asking for the release. The loop may complete the release at once,
-	// with the offset that the partition has then.
+	// Set the offset before asking for the release. The loop may complete the release at once, with
+	// the offset that the partition has then. If a Consumer of this Marshaler continues a manual
+	// claim, no Release record carries the offset, so it is flushed first.
 	if next != lease.NoProgress {
 		p, err := c.only()
 		if err == nil {

@@ -28,12 +28,14 @@ import (
 //  2. It delivers while open is set. With hooks, followHooks sets that after OnAssigned.
 //  3. For a handover, drain clears open. The loop then calls drained until nothing is in flight or
 //     the time is up, and OnRevoked has returned. Only then does it read the final offsets for the
-//     Release. If the handover is called off, resume goes back to stage 2.
-//  4. stopDelivery and end finish it, once the Release has been read back. A lost claim comes here
-//     straight from any stage.
+//     Release. If the handover is called off, resume goes back to stage 2. It goes back to
+//     stage 1 if the drain has given up on messages, or OnRevoked has started.
+//  4. stopDelivery and end finish it, once the Release has been read back. A claim comes here
+//     without a Release if it is lost, is kept for a restart, or changes its consumer.
 //
 // restart goes back to stage 1 under the same lease, when the messages must be delivered again.
-// leave stops delivery and commits for a terminated consumer, while the member still has the lease.
+// leave is for a terminated consumer. It stops delivery and refuses commits, although the member
+// still has the lease.
 type claim struct {
 	// newClaim sets these, and they never change. A new epoch or consumer gets a new claim.
 	m         *Marshaler
@@ -44,8 +46,8 @@ type claim struct {
 	unread    bool // kept for a restart
 	inherited bool // from a forwarder that had lost its service
 
-	// Where the partitions start, by partition number. The first two never change either. A restart
-	// replaces carried, under the group's lock.
+	// Where the partitions start, by partition number. The first two never change either. redeliver
+	// and restartRejected replace carried, under the group's lock.
 	handedOver map[int32]bool           // the final offset came with the handover
 	resought   map[int32]bool           // the offset comes from a Seek that was just read
 	carried    map[int32]start.Position // how far this process had come before
@@ -59,8 +61,9 @@ type claim struct {
 
 	life atomic.Pointer[hooks.Claim] // nil without hooks; replaced at a restart, under the group's lock
 
-	// The handover, guarded by the group's lock. draining is cleared when the drain is complete, but
-	// drainDeadline stays set while the Release is on its way. So it tells that a handover is under way.
+	// The handover, guarded by the group's lock. draining is cleared when the drain is complete,
+	// but drainDeadline stays set until resume or abandon. So it still shows, while the Release is
+	// on its way, that the member has asked for a drain.
 	drainDeadline time.Duration // monotonic
 	drainTimedOut bool          // the drain ended at its deadline
 	skipDrain     bool          // Release was called, so the drain waits for no message
@@ -144,8 +147,8 @@ func (c *claim) resumeOffsets() map[int32]start.Position {
 // drain stops delivery and sets the deadline for messages in flight. The caller holds the group's
 // lock.
 func (c *claim) drain() {
-	// Close the gate before anything is counted. A message that has passed it is then in flight,
-	// and no other can follow.
+	// Clear open before Draining is closed, which tells the application that delivery has stopped.
+	// A delivery that has already seen open holds a lock that drained needs, so drained counts it.
 	c.open.Store(false)
 	c.draining.Store(true)
 	c.setHandleDraining(true)
@@ -192,7 +195,8 @@ func (c *claim) redeliver(err error) {
 // end follows stopDelivery. Later commits return err. The caller holds the group's lock.
 func (c *claim) end(err error) {
 	// noteInterruption skips ended partitions, so it comes first. The hooks come after the
-	// partitions, because OnLost waits for the handlers that ending those cancels.
+	// partitions and the Claim, because OnLost can start at once. By then commits must fail, and
+	// the contexts must have ended.
 	c.noteInterruption()
 	c.mu.Lock()
 	c.over = err

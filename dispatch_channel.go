@@ -204,7 +204,7 @@ func (d *dispatcher) sendAhead() {
 	defer func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		d.sent() // get skips its callback once the dispatcher has stopped
+		d.sent() // records the last send if the loop ran out or the dispatcher stopped
 		d.late, d.pace, d.lastOffer = false, pollPace{neededAt: d.clock.Mono()}, d.delivered
 		close(settled)
 	}()
@@ -234,7 +234,7 @@ func (d *dispatcher) sendAhead() {
 		case <-withdraw:
 			d.mu.Lock()
 			d.takeBack(d.second)
-			d.second = nil // only now, because takeBack may unlock, and withdrawAll must not go on before
+			d.second = nil // takeBack may unlock, and withdrawAll must wait until the message is requeued
 			d.mu.Unlock()
 			return
 		}

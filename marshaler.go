@@ -31,7 +31,7 @@ import (
 // Marshaler is a member of a group. Its Consumers share one lease, so a single heartbeat renews all
 // their claims. It is safe for concurrent use.
 type Marshaler struct {
-	// These are set before the Marshaler is shared, and never change.
+	// These are set before the application gets the Marshaler, and never change.
 	cluster           *KafkaCluster
 	clientID, groupID string
 	ownsCluster       bool
@@ -84,9 +84,9 @@ type Marshaler struct {
 	manual    *Consumer // holds manual claims; created on demand, and also in consumers
 	unpinned  bool      // a manual claim has ended, and handle has yet to tell the member
 
-	// The claims. One that ends moves from claims to ended, and stays there until the key has a new
-	// claim or this member no longer owns it. The new claim can then continue at its offsets, which
-	// may be ahead of the coordination topic.
+	// The claims. A Stop or Finish action moves one from claims to ended, where it stays until the
+	// key has a new claim or this member no longer owns it. The new claim can then continue at its
+	// offsets, which may be ahead of the coordination topic.
 	claims map[lease.Key]*claim
 	ended  map[lease.Key]*claim
 
@@ -108,19 +108,19 @@ type Marshaler struct {
 	cadence member.Cadence // which of those checks write changed offsets
 	boot    time.Duration  // the boot clock at the last tick, which reveals a suspended machine
 
-	// Flushing. A caller that needs its offsets in the coordination topic sets flushWanted, wakes the
-	// loop and waits on changed. The loop collects the offsets and queues a heartbeat. It then holds
-	// further requests back until one of the member's records is read, so concurrent callers share
-	// a heartbeat. That one may lack a caller's latest offsets, so each checks and may ask again.
+	// Flushing. A caller that needs its offsets in the coordination topic sets flushWanted, wakes
+	// the loop and waits on changed. The loop collects the offsets and queues a heartbeat. It then
+	// holds further requests back until one of the member's records is read, so concurrent callers
+	// share a heartbeat. That one may lack a caller's latest offsets, so each checks and may ask
+	// again. It must read changed before it unlocks, or it could miss the wake-up.
 	//
-	// The loop collects without the lock, so a round can be under way while a caller holds it. The
-	// caller notes collecting. Once collected is above that, the member has offsets that were read
-	// after the caller's note.
+	// The loop collects without the lock, so a collection can be under way while a caller holds it.
+	// A caller that needs a later one notes collecting, and waits until collected is above that.
 	flushWanted   bool
 	flushQueuedAt time.Duration // 0 unless requests are being held back
-	collecting    uint64        // the number of rounds that have begun
-	collected     uint64        // the latest round whose offsets the member has
-	changed       chan struct{} // see notifyWaiters; a caller takes it under the same lock as its check
+	collecting    uint64        // the number of collections that have begun
+	collected     uint64        // the latest of them that has been passed to the member
+	changed       chan struct{} // closed and replaced to wake the callers
 
 	// Features that keep their own state.
 	controls     appliedControls
@@ -131,7 +131,7 @@ type Marshaler struct {
 
 	// The report of why partitions are stuck, for "marshal why". Only the loop uses these.
 	conditions         extension.ConditionReport
-	conditionsChecked  bool // a consumer has looked since conditions was encoded
+	conditionsChecked  bool // a consumer has updated its conditions since the report was encoded
 	conditionPublisher extension.ConditionPublisher
 }
 
@@ -323,7 +323,8 @@ func (m *Marshaler) Close(ctx context.Context) error {
 	m.mu.Unlock()
 
 	// Leave while the loop and the producer still run, because they finish the drains and write the
-	// records.
+	// records. commitReceived follows, because a partition can still be handed over to this member
+	// until then, and would never start.
 	err := m.leave(ctx)
 	m.commitReceived(ctx)
 
@@ -336,17 +337,17 @@ func (m *Marshaler) Close(ctx context.Context) error {
 	m.group.members = slices.DeleteFunc(m.group.members, func(o *Marshaler) bool { return o == m })
 	m.group.mu.Unlock()
 
-	// The cluster must forget the Marshaler before it closes. It closes each one that it knows, and
-	// that second call would wait for this one.
+	// Remove the Marshaler from the cluster first. Otherwise the cluster's Close would call this
+	// Close again, and wait for it.
 	m.cluster.forget(m)
 	m.group.Release()
 	if m.ownsCluster {
 		err = errors.Join(err, m.cluster.Close(ctx))
 	}
 
-	// The process may exit when a second call returns, so let it return only after closing the
-	// cluster has flushed the application log. The subscriptions to Events end after that, so that
-	// none can begin in between and never end.
+	// The process may exit when a second call returns. So release that call only now, when a
+	// cluster that the Marshaler owns has flushed the application log. Events refuses new
+	// subscriptions once m.closed is closed, so EndAll comes after that and misses none.
 	close(m.closed)
 	m.events.EndAll()
 	return err
@@ -359,7 +360,8 @@ func (m *Marshaler) leave(ctx context.Context) error {
 	defer cancel()
 
 	// Close the consumers first, while the lease still lets them drain and hand over. They close
-	// side by side, so that a slow one does not use up the time of the others.
+	// side by side, so that a slow one does not use up the time of the others. drainCtx ends early,
+	// to leave time for Abandon.
 	m.group.mu.Lock()
 	consumers := slices.Clone(m.consumers)
 	m.group.mu.Unlock()
@@ -371,8 +373,8 @@ func (m *Marshaler) leave(ctx context.Context) error {
 	wg.Wait()
 
 	// Ask for the Leave. One record speaks for all consumers, so it keeps claims if any consumer
-	// does, for the longest RestartGrace. leaving makes end close left too, so the waits below also
-	// finish if the instance is evicted first.
+	// does, for the longest RestartGrace. Once m.leaving is set, m.end also closes m.left, so an
+	// eviction ends the waits below.
 	m.group.mu.Lock()
 	m.leaving = true
 	now := m.cluster.clock.Now()
@@ -429,9 +431,9 @@ func (m *Marshaler) enqueue(a *member.Append) { m.out.Add(a, wire.AppendRecord(n
 // runProducer appends the queued records in order and retries until they are acknowledged. An
 // acknowledgement only means that a record is stored; its effect is known when it is read back.
 //
-// It sends one append at a time, because the world state ignores a record that arrives after a
-// later one of the same instance. The same rule makes a retry harmless if the broker has already
-// stored the records.
+// It sends one append at a time, because the world state ignores a record unless its sequence
+// number is above its instance's last one. The same rule makes a retry harmless if the broker has
+// already stored the records.
 func (m *Marshaler) runProducer(ctx context.Context) {
 	p := m.cluster.client.NewProducer(m.cluster.settings.topic, m.group.Shard())
 	defer p.Close()
@@ -458,8 +460,8 @@ func (m *Marshaler) runProducer(ctx context.Context) {
 			limit = coordlog.MaxAppendRecords
 			backoff.Reset()
 			m.problems.Clear(cannotWrite)
-			// Done fails if the instance has ended meanwhile. The next one numbers its records from
-			// the start, and must not take this acknowledgement for its own.
+			// Done fails if the instance has ended during the append. The next one numbers its
+			// records from the start, so the acknowledgement means nothing to it.
 			if m.out.Done(len(items), generation) {
 				m.acked(items[len(items)-1].Seq)
 			}

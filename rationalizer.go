@@ -27,9 +27,9 @@ import (
 // finds members that have reacted to all those records. A claim that the world state has ended, for
 // example, has been stopped.
 //
-// A member's own records reach it in the same way, and it gains nothing by one until it has read it
-// back. Another member's record may have come first. The records of the replay before a join reach
-// no member, which starts from the resulting world state.
+// A member's own records reach it in the same way. It learns the effect of one only by reading it
+// back, because another member's record may have come first. The records of the replay before a
+// join reach no member, which starts from the resulting world state.
 //
 // The read loop is in internal/coord/follow/rationalizer.go, and the effect of each record in
 // internal/protocol/lease.
@@ -76,7 +76,7 @@ func (g *group) Lost(reason string) {
 	}
 }
 
-// Restored lets the local members join again, now that the world state has been rebuilt.
+// Restored lets the local members join again.
 func (g *group) Restored() {
 	for _, m := range g.members {
 		m.rejoin()

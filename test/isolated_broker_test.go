@@ -92,13 +92,13 @@ func (e *isolationEnv) openReader(config marshal.ReaderConfig) *marshal.Reader {
 	return r
 }
 
-// emit runs a worker that emits the offsets of t, until stop is called.
+// emit runs a worker that emits the offsets of t in order, until stop is called.
 func (e *isolationEnv) emit(m *marshal.Marshaler, o marshal.ConsumerOptions) (stop func()) {
 	c, done := e.consume(m, o, "t"), make(chan struct{})
 	ctx, cancel := context.WithCancel(e.t.Context())
 	go func() {
 		defer close(done)
-		_ = c.Run(ctx, emitOffset, marshal.RunOptions{})
+		_ = c.Run(ctx, emitOffset, marshal.RunOptions{Order: marshal.OrderByPartition})
 	}()
 	stop = func() {
 		cancel()

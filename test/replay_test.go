@@ -6,6 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -307,6 +308,7 @@ func TestShardRecreationIsDetectedWithoutTopicIDs(t *testing.T) {
 			require.NoError(t, b.CreateTopic(marshal.MarshalTopic, lease.Shards, nil))
 			probes(200)
 			m := b.marshaler("a")
+			synctest.Wait() // a writes a snapshot after joining, which would otherwise be retried on the new topic
 			events := listen(t, m)
 			cut := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Cut})
 			require.NoError(t, b.RecreateTopic(marshal.MarshalTopic, lease.Shards, nil))

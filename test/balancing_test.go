@@ -115,7 +115,8 @@ func TestAssignmentIsEvenInAnyStartOrder(t *testing.T) {
 			b.consumer(m, marshal.ConsumerOptions{GreedyClaims: true}, "t")
 		}
 		eventually(t, "all partitions to be owned, also in the first member's state", func() bool {
-			return totalClaims(ms) == 20 && !slices.ContainsFunc(ms[0].State().Keys, func(k marshal.KeyState) bool { return k.Instance == "" })
+			keys := ms[0].State().Keys // empty until it has read a subscription
+			return totalClaims(ms) == 20 && len(keys) == 20 && !slices.ContainsFunc(keys, func(k marshal.KeyState) bool { return k.Instance == "" })
 		})
 		before := ms[0].State().Keys
 		late := b.process("late", "greedy", testTTL)

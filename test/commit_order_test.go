@@ -232,19 +232,23 @@ func TestConcurrentCommitsAndFlushesNeverLowerTheOffset(t *testing.T) {
 		c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}, "t")
 		ctx := within(t, 4*patience)
 		work := make(chan *marshal.Message, 256)
+		// Each Flush waits for a commit. With nothing to do it returns at once, and a loop of those would
+		// stop the fake clock while a fetch waits for it.
+		committed := make(chan struct{}, 4000)
 		var wg, flushers sync.WaitGroup
 		for range 8 {
 			wg.Go(func() {
 				for msg := range work {
 					assert.NoError(t, msg.Commit())
+					committed <- struct{}{}
 				}
 			})
 		}
 		done, stop := context.WithCancel(ctx)
 		for range 4 {
 			flushers.Go(func() {
-				for done.Err() == nil {
-					_ = c.Flush(done) // the last Flush may be cancelled
+				for range committed {
+					_ = c.Flush(done) // the last ones are cancelled
 				}
 			})
 		}
@@ -270,6 +274,7 @@ func TestConcurrentCommitsAndFlushesNeverLowerTheOffset(t *testing.T) {
 		heartbeats.Remove()
 		commits.Remove()
 		stop()
+		close(committed)
 		flushers.Wait()
 		var ends sync.WaitGroup
 		for range 2 {

@@ -207,6 +207,9 @@ func TestMissingPermissionIsNamedAndRetriedSlowly(t *testing.T) {
 			k := collect(t, cons)
 			a.ProduceNumbered("t", 4, 0, 5)
 			eventually(t, "all messages", func() bool { return k.count() == 20 && a.CommittedSum("t", 4) == 20 })
+			// A partition that has missed the long poll is fetched every few milliseconds until that ends.
+			// Those requests would be counted as retries.
+			time.Sleep(cons.Options().MaxWait)
 			a.revoke(c.lacks)
 			if c.stops {
 				eventually(t, "delivery to stop", func() bool { return !leaseValid(m) })

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -188,7 +189,7 @@ func TestCommitFailsBetweenDrainTimeoutAndRelease(t *testing.T) {
 				break
 			}
 		}
-		eventually(t, "the drain to time out", func() bool { return msg.Commit() != nil })
+		synctest.Wait() // the event comes just before commits are refused, and a commit in between would count
 		assert.ErrorIs(t, msg.Commit(), marshal.ErrClaimLost)
 		assert.ErrorIs(t, context.Cause(msg.Context()), marshal.ErrClaimLost)
 		held.Remove()

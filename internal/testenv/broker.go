@@ -9,7 +9,7 @@
 //   - Clients must dial through the cluster: use its Config, its DialContext or [Broker.Kgo].
 //   - The clock does not fix the order of goroutines. Wait for the condition itself. Events and log
 //     lines arrive asynchronously, so wait for those too, and attach a listener before the event can
-//     happen. Run a new test with -count 20.
+//     happen. Run a new test with -count 200.
 //   - The clock stops while any goroutine computes or waits for a mutex. A test hangs if it polls
 //     without sleeping, or if a mutex is held during a sleep. sarama's clients hold one while they wait
 //     for a response, so keep faults away from them. Two events can have the same time.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -85,6 +86,7 @@ func TestWhyAndGroupsCommandsReadCoordinationTopicOnlyOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := stoppedGroups(t, 1, false, "orders")
 		fetches := func(args ...string) int {
+			synctest.Wait() // the broker may still be busy with a fetch of a client that has closed
 			seen := f.Kfake().Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Observe: true, Count: -1})
 			defer seen.Remove()
 			code, _, errs := f.command(args...)

@@ -92,7 +92,8 @@ func TestFetchOffsetsRetriesErrorsAndIncompleteResponses(t *testing.T) {
 			return nil
 		})
 		cs := []Committed{{Topic: "t"}}
-		require.NoError(t, c.FetchOffsets(within(t, 2*time.Second), "g", cs))
+		const longestPauses = (100 + 200 + 400 + 3*500) * time.Millisecond // Backoff draws each at random
+		require.NoError(t, c.FetchOffsets(within(t, longestPauses+time.Millisecond), "g", cs))
 		assert.EqualValues(t, 700, cs[0].Offset)
 		assert.Equal(t, 7, step)
 	})

@@ -63,6 +63,9 @@ func TestAConnectionToTheWrongBrokerIsReplaced(t *testing.T) {
 			node = k.CoordinatorFor("g")
 		}
 		require.NoError(t, call(t.Context()))
+		// Refusals are counted for each connection. If metadata came from the other address, the cross-check
+		// would at times open a second connection to this one, and the two would share the refusals.
+		memnet.Of(t).Redirect(k.ListenAddrs()[1-node], "closed:9092")
 		misdirect(t, k.ListenAddrs()[node], k.ListenAddrs()[1-node], 5*time.Second)
 		during := retryFor(t, 3*time.Second, call)
 		assert.Equal(t, key == kmsg.Metadata, during == nil, "%v", during)

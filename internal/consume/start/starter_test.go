@@ -46,15 +46,15 @@ type fake struct {
 	intact      bool
 	epochEnd    kafka.OffsetResult
 
-	mu     sync.Mutex
-	result result
+	mu      sync.Mutex
+	result  result
+	reached int32 // of the position at which the claim began
 }
 
 // result is what the Starter did with the claim.
 type result struct {
 	begun, sought, unrecorded bool
 	next                      int64
-	reached                   int32
 	finished                  fetch.Finished
 }
 
@@ -77,7 +77,8 @@ func (f *fake) Pending() ([]Partition, bool) {
 func (f *fake) Begin(_ int32, at Position, unrecorded bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.result = result{begun: true, unrecorded: unrecorded, next: at.Next, reached: at.Reached}
+	f.result = result{begun: true, unrecorded: unrecorded, next: at.Next}
+	f.reached = at.Reached
 	if at.Finished.Ranges != nil || at.Finished.Withdrawing {
 		f.result.finished = at.Finished
 	}
@@ -201,7 +202,8 @@ func TestOffsetWithoutATopicIDKeepsItsLeaderEpochIfKafkaHasOne(t *testing.T) {
 			f.group.ClaimReached(key, lease.TopicID{}, 10, recorded)
 			f.kafka.Set(kafka.Committed{Topic: "t", Offset: 8, Reached: inKafka, Metadata: f.store().Metadata(lease.TopicID{}, 1)})
 			f.run(t)
-			assert.Equal(t, result{begun: true, next: 10, reached: want}, f.outcome())
+			assert.Equal(t, result{begun: true, next: 10}, f.outcome())
+			assert.Equal(t, want, f.reached)
 		})
 	}
 }

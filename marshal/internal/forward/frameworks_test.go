@@ -53,7 +53,13 @@ func TestWhyAndLogExplainDefaultErrorResponsesOfWebFrameworks(t *testing.T) {
 		"Laravel's CSRF":  {behavior: always(behavior{status: 419}), why: "CSRF", log: "CSRF token.* 419"},
 		"a panic in Go":   {behavior: always(behavior{hangUp: true}), why: "after a panic, as Go's net/http does, make it answer 500", log: "after a panic.*answer 500"},
 		"PHP shows errors": {
-			behavior: few(behavior{body: phpHTML}), why: `\Ano problem\z`, never: "(?s)display_errors.*display_errors",
+			behavior: func(v seenRequest) behavior {
+				if v.message == 3 { // only the first such page is logged, and the partitions start in any order
+					return behavior{body: phpHTML}
+				}
+				return few(behavior{body: phpHTML, after: time.Second})(v)
+			},
+			why: `\Ano problem\z`, never: "(?s)display_errors.*display_errors",
 			log: `orders/3: offset 0 is committed because .*turn display_errors off.*"Fatal error</b>:  Uncaught Exception: db down in`,
 		},
 	} {

@@ -28,8 +28,9 @@ import (
 //  2. It delivers while open is set. With hooks, followHooks sets that after OnAssigned.
 //  3. For a handover, drain clears open. The loop then calls drained until nothing is in flight or
 //     the time is up, and OnRevoked has returned. Only then does it read the final offsets for the
-//     Release. If the handover is called off, resume goes back to stage 2. It goes back to
-//     stage 1 if the drain has given up on messages, or OnRevoked has started.
+//     Release. If the handover is called off, resume returns the claim to stage 2. If the
+//     drain had given up on messages or OnRevoked had started, the claim returns to stage 1
+//     instead, once its hooks have returned.
 //  4. stopDelivery and end finish it, once the Release has been read back. A claim comes here
 //     without a Release if it is lost, is kept for a restart, or changes its consumer.
 //

@@ -112,7 +112,8 @@ type Marshaler struct {
 	// the loop and waits on changed. The loop collects the offsets and queues a heartbeat. It then
 	// holds further requests back until one of the member's records is read, so concurrent callers
 	// share a heartbeat. That one may lack a caller's latest offsets, so each checks and may ask
-	// again. It must read changed before it unlocks, or it could miss the wake-up.
+	// again. A caller must read changed under the same lock as its check, or it could miss the
+	// wake-up.
 	//
 	// The loop collects without the lock, so a collection can be under way while a caller holds it.
 	// A caller that needs a later one notes collecting, and waits until collected is above that.
@@ -323,8 +324,8 @@ func (m *Marshaler) Close(ctx context.Context) error {
 	m.mu.Unlock()
 
 	// Leave while the loop and the producer still run, because they finish the drains and write the
-	// records. commitReceived follows, because a partition can still be handed over to this member
-	// until then, and would never start.
+	// records. A partition that is handed to this member meanwhile never starts. So commitReceived
+	// comes afterwards, and commits its offset to Kafka.
 	err := m.leave(ctx)
 	m.commitReceived(ctx)
 
@@ -345,9 +346,9 @@ func (m *Marshaler) Close(ctx context.Context) error {
 		err = errors.Join(err, m.cluster.Close(ctx))
 	}
 
-	// The process may exit when a second call returns. So release that call only now, when a
-	// cluster that the Marshaler owns has flushed the application log. Events refuses new
-	// subscriptions once m.closed is closed, so EndAll comes after that and misses none.
+	// The process may exit as soon as a second Close returns. So m.closed is closed only after the
+	// cluster's Close, which flushes the application log. Events refuses new subscriptions once
+	// m.closed is closed, so EndAll comes after that and misses none.
 	close(m.closed)
 	m.events.EndAll()
 	return err
@@ -360,8 +361,8 @@ func (m *Marshaler) leave(ctx context.Context) error {
 	defer cancel()
 
 	// Close the consumers first, while the lease still lets them drain and hand over. They close
-	// side by side, so that a slow one does not use up the time of the others. drainCtx ends early,
-	// to leave time for Abandon.
+	// side by side, so that a slow one does not use up the time of the others. If ctx has a
+	// deadline, drainCtx ends before it, to leave time for Abandon below.
 	m.group.mu.Lock()
 	consumers := slices.Clone(m.consumers)
 	m.group.mu.Unlock()

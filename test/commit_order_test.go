@@ -232,8 +232,8 @@ func TestConcurrentCommitsAndFlushesNeverLowerTheOffset(t *testing.T) {
 		c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}, "t")
 		ctx := within(t, 4*patience)
 		work := make(chan *marshal.Message, 256)
-		// Each Flush waits for a commit. With nothing to do it returns at once, and a loop of those would
-		// stop the fake clock while a fetch waits for it.
+		// The flushers call Flush once for each commit. A Flush with nothing to write returns at
+		// once, so a loop of those would stop the fake clock while a fetch waits for it.
 		committed := make(chan struct{}, 4000)
 		var wg, flushers sync.WaitGroup
 		for range 8 {

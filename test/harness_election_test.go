@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -86,7 +87,10 @@ func newElectionEnv(t *testing.T) *electionEnv {
 
 func newEmptyElectionEnv(t *testing.T, partitions int32) *electionEnv {
 	e := &electionEnv{testEnv: newEnvWith(t, testutil.WithBrokers(3)), ended: make(chan struct{}), changed: make(chan struct{})}
-	t.Cleanup(func() { close(e.ended) })
+	t.Cleanup(func() {
+		close(e.ended)
+		synctest.Wait() // kfake deadlocks if it is closed while two requests are still in SleepControl
+	})
 	logger, logs := testenv.CaptureLogs(t)
 	e.logger, e.logs = marshal.WithLogger(logger), logs
 	require.NoError(t, e.CreateTopic("t", partitions, nil))

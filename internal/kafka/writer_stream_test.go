@@ -76,7 +76,10 @@ func slowLeader(t *testing.T) (k *kfake.Cluster, requests *atomic.Int32, release
 		return nil
 	})
 	release = sync.OnceFunc(func() { close(released) })
-	t.Cleanup(release)
+	t.Cleanup(func() {
+		release()
+		synctest.Wait() // kfake deadlocks if it is closed while two requests are still in SleepControl
+	})
 	return k, requests, release
 }
 

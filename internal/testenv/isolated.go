@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -42,14 +43,18 @@ type frozenLog struct {
 	kmsg.FetchResponseTopicPartition
 }
 
-// Isolate cuts a broker off from its controller, until Repair or the end of the test. It takes two seconds. The
-// other brokers still list the broker until Fence. node must not be the last, which is the embedded controller.
+// Isolate cuts a broker off from its controller, until Repair or the end of the test. It needs the fake clock,
+// and takes two seconds. The other brokers still list the broker until Fence. node must not be the last, which is
+// the embedded controller.
 func Isolate(t testing.TB, cluster *testutil.Cluster, node int32) *IsolatedBroker {
 	t.Helper()
 	client, err := kgo.NewClient(kgo.SeedBrokers(cluster.Addrs()...), kgo.Dialer(cluster.DialContext), kgo.ClientID(memnet.HarnessClientID))
 	require.NoError(t, err)
 	b := &IsolatedBroker{t: t, cluster: cluster, node: node, client: client}
-	t.Cleanup(b.Repair)
+	t.Cleanup(func() {
+		b.Repair()
+		synctest.Wait() // kfake deadlocks if it is closed while two requests are still in SleepControl
+	})
 
 	b.writes = cluster.Faults().Add(testutil.Fault{Nodes: []int32{node}, Keys: testutil.Writes, Do: testutil.DelayRequests})
 	time.Sleep(time.Second) // for the writes that it has already received

@@ -141,26 +141,24 @@ func (g *Group) write(r lease.Record) {
 // Claim claims a partition, and reports an offset with encoded finished ranges for it unless next is
 // lease.NoProgress.
 func (g *Group) Claim(key lease.Key, topicID lease.TopicID, next int64, finished string) {
+	g.claim(key, topicID, next, finished, 0)
+}
+
+// ClaimReached claims a partition, and reports an offset for it with reached as in lease.Progress.
+func (g *Group) ClaimReached(key lease.Key, topicID lease.TopicID, next int64, reached int32) {
+	g.claim(key, topicID, next, "", reached)
+}
+
+func (g *Group) claim(key lease.Key, topicID lease.TopicID, next int64, finished string, reached int32) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.write(lease.Record{Kind: lease.KindClaim, Claim: lease.Claim{Keys: []lease.Key{key}}})
 	if next != lease.NoProgress {
 		g.write(lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{Topics: []lease.TopicProgress{{
 			Topic: key.Topic, TopicID: topicID, Partitions: []int32{key.Partition},
-			Epochs: []int64{g.world.Last()}, Next: []int64{next}, Finished: []string{finished},
+			Epochs: []int64{g.world.Last()}, Next: []int64{next}, Finished: []string{finished}, Reached: []int32{reached},
 		}}}})
 	}
-}
-
-// ClaimReached claims a partition, and reports an offset for it with reached as in lease.Progress.
-func (g *Group) ClaimReached(key lease.Key, topicID lease.TopicID, next int64, reached int32) {
-	g.Claim(key, topicID, lease.NoProgress, "")
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.write(lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{Topics: []lease.TopicProgress{{
-		Topic: key.Topic, TopicID: topicID, Partitions: []int32{key.Partition},
-		Epochs: []int64{g.world.Last()}, Next: []int64{next}, Reached: []int32{reached},
-	}}}})
 }
 
 // Release frees a partition that was claimed.

@@ -105,6 +105,39 @@ func TestRealServers(t *testing.T) {
 		t.Parallel()
 		testLateNginx(t, binary)
 	})
+	for name, serve := range map[string]func(*site) netip.AddrPort{"php-errors-apache": (*site).apache, "php-errors-fpm": (*site).fpm} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			testPHPErrors(t, binary, serve)
+		})
+	}
+}
+
+// testPHPErrors runs a script that answers 200 although it dies. Those messages must become dead letters, and
+// their pages must not be written. The script echoes the other messages, one of which quotes a fatal error.
+func testPHPErrors(t *testing.T, binary string, serve func(*site) netip.AddrPort) {
+	broker := testutil.NewCluster(t, testutil.WithTopic("orders", 1), testutil.WithTopic("orders.dlq", 1), testutil.WithTopic("replies", 1))
+	fatal := []string{"exception", "exception as text", "exception after output", "memory", "syntax"}
+	healthy := []string{"ok", "warning", "PHP Fatal error:  Uncaught Exception: db down in /srv/a.php:1"}
+	for _, value := range slices.Concat(fatal, healthy) {
+		_, err := broker.Produce("orders", 0, testutil.Message{Key: []byte(value), Value: []byte(value)})
+		require.NoError(t, err)
+	}
+	s := newSite(t, 5, 0, 0)
+	require.NoError(t, os.Rename(s.path("errors.php"), s.path("index.php")))
+	forwarder := s.start(binary, "forward", "-brokers", broker.Addrs()[0], "-group", "billing", "-topic", "orders",
+		"-url", fmt.Sprintf("http://%s/index.php", serve(s)), "-dead-letter-topic", "orders.dlq", "-output-topic", "replies", "-max-outage", "0s")
+	require.Eventually(t, func() bool {
+		committed, _, _ := broker.Committed("billing", "orders", 0)
+		return committed == int64(len(fatal)+len(healthy))
+	}, timeout, tick)
+	for topic, want := range map[string][]string{"orders.dlq": fatal, "replies": healthy} {
+		_, end, err := broker.Offsets(topic, 0)
+		require.NoError(t, err)
+		assert.EqualValues(t, len(want), end, topic)
+	}
+	assert.Contains(t, forwarder.output(), "200 OK with PHP's fatal error in the page; turn display_errors off")
+	assert.NotRegexp(t, "secret|500 Internal", forwarder.output())
 }
 
 // testLateNginx starts a forwarder before its nginx, while another forwarder owns all partitions. That

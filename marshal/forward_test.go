@@ -237,6 +237,32 @@ func TestForwardWritesRepliesAndDeadLettersAndReplays(t *testing.T) {
 	})
 }
 
+func TestForwardMakesADeadLetterOfAMessageThatAlwaysGetsPHPsFatalError(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t, testutil.WithTopic("invoices", 1), testutil.WithTopic("dlq", 1))
+		var attempts atomic.Int64
+		w := f.forward(func(w http.ResponseWriter, r *http.Request) {
+			if r.Header.Get("Marshal-Partition") == "0" && r.Header.Get("Marshal-Offset") == "3" {
+				attempts.Add(1)
+				fmt.Fprint(w, "\nFatal error: Uncaught Exception: wrong password secret in /srv/a.php on line 1\n")
+			}
+		}, "-output-topic", "invoices", "-dead-letter-topic", "dlq", "-max-outage", "0s", "-listen", "127.0.0.1:0", "-o", "json", "-v")
+		why := f.waitForWhy("Dead letters: 1 waiting")
+		assert.EqualValues(t, 5, attempts.Load())
+		assert.Zero(t, f.endOffset("invoices"))
+
+		_, letters, _ := f.command("deadletters", "-group", "orders", "-json")
+		assert.Contains(t, letters, "the service returned 200 OK with PHP's fatal error in the page; turn display_errors off")
+		_, coordination, _ := f.command("log", "-group", "orders", "-all", "-o", "json")
+		assert.NotRegexp(t, "secret|Uncaught", w.log()+why+letters+coordination)
+
+		_, metrics := get(t, regexp.MustCompile(`"address":"([^"]+)"`).FindStringSubmatch(w.log())[1], "/metrics")
+		for _, count := range []string{`status="200"} 119`, `status="500"} 0`, `status="broken"} 5`} {
+			assert.Contains(t, metrics, count+"\n")
+		}
+	})
+}
+
 func TestForwardRetries401UntilTheHeaderFileHasTheRightCredential(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f, path := newFleet(t, testutil.WithTopic("dlq", 1)), filepath.Join(t.TempDir(), "headers")

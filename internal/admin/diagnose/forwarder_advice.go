@@ -137,6 +137,9 @@ func faultAdvice(f forwarding.Fault) string {
 		if f.Status == strconv.Itoa(forwarding.StatusCSRF) {
 			return csrfAdvice
 		}
+		if f.IsPHPError() {
+			return "Turn display_errors off, so that PHP answers 500, and log_errors on, so that PHP's log has the error."
+		}
 	case forwarding.TooManyRequests:
 		return capacity + " " + ownRateAdvice
 	case forwarding.ServiceUnavailable:

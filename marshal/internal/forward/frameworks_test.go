@@ -2,7 +2,6 @@ package forward
 
 import (
 	"net/http"
-	"strings"
 	"testing"
 	"time"
 
@@ -53,14 +52,9 @@ func TestWhyAndLogExplainDefaultErrorResponsesOfWebFrameworks(t *testing.T) {
 		"Laravel's CSRF":  {behavior: always(behavior{status: 419}), why: "CSRF", log: "CSRF token.* 419"},
 		"a panic in Go":   {behavior: always(behavior{hangUp: true}), why: "after a panic, as Go's net/http does, make it answer 500", log: "after a panic.*answer 500"},
 		"PHP shows errors": {
-			behavior: func(v seenRequest) behavior {
-				if v.message == 3 { // only the first such page is logged, and the partitions start in any order
-					return behavior{body: phpHTML}
-				}
-				return few(behavior{body: phpHTML, after: time.Second})(v)
-			},
-			why: `\Ano problem\z`, never: "(?s)display_errors.*display_errors",
-			log: `orders/3: offset 0 is committed because .*turn display_errors off.*"Fatal error</b>:  Uncaught Exception: db down in`,
+			behavior: always(behavior{body: phpHTML}), never: "db down|500 Internal",
+			why: `error dependency_down: .*answered 200 OK with PHP's fatal error.*Turn display_errors off`,
+			log: `the service returned 200 OK with PHP's fatal error in the page; turn display_errors off`,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -87,17 +81,6 @@ func TestWhyBlamesURLWhenRouteDisappears(t *testing.T) {
 		assert.Regexp(t, `\Aerror postponed: .*POST requests at -url.*\n\z`, s.why())
 		assert.Contains(t, s.logged(), "probably a wrong URL")
 		assert.NotContains(t, s.logged(), "accepts most")
-	})
-}
-
-func TestPHPErrorIsFoundAtEndOfLongPage(t *testing.T) {
-	simulate(t, 1, 1, func(t *testing.T, s *harness) {
-		page := strings.Repeat("x", 100_000) + phpText
-		s.forward("first", s.serve(&service{behavior: func(seenRequest) behavior { return behavior{body: page} }}))
-		s.finish(5 * time.Second)
-		time.Sleep(time.Second)
-		assert.Contains(t, s.logged(), `"Fatal error: Uncaught Exception: db down`)
-		assert.Len(t, s.requests(all), 1, "the message should stay committed, and not be retried")
 	})
 }
 

@@ -13,7 +13,7 @@ const (
 	otherCode status = iota // above 599; 1 to 5 stand for the nonstandard codes of 1xx to 5xx
 
 	noConnection status = iota + 5
-	broken              // the connection broke before the response was complete
+	broken              // the connection broke or a PHP script died before the response was complete
 	timedOut
 	cancelled // by the forwarder, because the claim was ending or the message was skipped
 

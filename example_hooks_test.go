@@ -5,13 +5,17 @@ import (
 	"fmt"
 	"log"
 	"sync"
+	"testing"
+	"time"
+
+	"github.com/IBM/sarama"
 
 	"github.com/kafka-marshal/marshal"
 )
 
 // This worker counts the messages of each partition in memory. It loads the count when it gets a
 // partition, and saves it before the next owner starts. That is exact for clean handovers. To survive
-// crashes too, the handler must also save the count with the offsets that it covers, as
+// crashes too, the handler must also save the count and record which messages it covers, as
 // examples/postgres/counter does. The highest offset is not enough: a replayed dead letter has a lower one.
 func ExampleClaimHooks() {
 	broker := brokerWithOrders()
@@ -68,6 +72,7 @@ type messageID struct {
 	topic     string
 	partition int32
 	offset    int64
+	timestamp int64 // in Unix milliseconds; it tells messages at a reused offset apart
 }
 
 // invoiceBook stands for a database that numbers invoices without gaps.
@@ -86,17 +91,30 @@ func (b *invoiceBook) handle(ctx context.Context, m *marshal.Message) error {
 }
 
 // number returns the number that is saved for a message, or else takes the next one and saves it. A
-// database would do this in one transaction, and reject an m.Token() below the partition's highest.
+// database would do this in one transaction, and reject an m.Token() below the highest one of
+// this group and partition.
 func (b *invoiceBook) number(_ context.Context, m *marshal.Message) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	id := messageID{m.Topic, m.Partition, m.Offset}
+	id := messageID{m.Topic, m.Partition, m.Offset, m.Timestamp.UnixMilli()}
 	number, saved := b.numbers[id]
 	if !saved {
 		number = len(b.numbers) + 1
 		b.numbers[id] = number
 	}
 	return number, nil
+}
+
+func TestAnOrderAtAReusedOffsetGetsItsOwnInvoiceNumber(t *testing.T) {
+	book := &invoiceBook{numbers: map[messageID]int{}}
+	for i, written := range []time.Time{time.UnixMilli(1000), time.UnixMilli(1001), {}} { // the last has no timestamp
+		for range 2 { // the second delivery keeps its number
+			msg := marshal.NewTestMessage(sarama.ConsumerMessage{Topic: "orders", Timestamp: written}, 1)
+			if number, err := book.number(t.Context(), msg); err != nil || number != i+1 {
+				t.Errorf("the order of %v: got number %d and error %v, want number %d", written, number, err, i+1)
+			}
+		}
+	}
 }
 
 // This worker has state of its own and also emits. The two do not commit together, so OnAssigned must not
@@ -109,11 +127,18 @@ func ExampleClaimHooks_exactlyOnce() {
 		log.Fatal(err)
 	}
 
-	// An earlier owner stored the results of offsets 0 and 2, and crashed before their outputs were committed.
-	book := &invoiceBook{numbers: map[messageID]int{{"orders", 0, 0}: 1, {"orders", 0, 2}: 2}}
-
 	m, consumer := consumeOrders(broker, "worker-2", marshal.ConsumerOptions{ExactlyOnce: true})
 	defer m.Terminate()
+	id := func(offset int64) messageID {
+		msg, err := m.Admin().Peek(context.Background(), "orders", 0, offset)
+		if err != nil {
+			log.Fatal(err)
+		}
+		return messageID{msg.Topic, msg.Partition, msg.Offset, msg.Timestamp.UnixMilli()}
+	}
+
+	// An earlier owner stored the results of offsets 0 and 2, and crashed before their outputs were committed.
+	book := &invoiceBook{numbers: map[messageID]int{id(0): 1, id(2): 2}}
 
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
@@ -127,7 +152,7 @@ func ExampleClaimHooks_exactlyOnce() {
 		log.Fatal(err)
 	}
 	for offset := range int64(3) {
-		fmt.Println("offset", offset, "has invoice", book.numbers[messageID{"orders", 0, offset}])
+		fmt.Println("offset", offset, "has invoice", book.numbers[id(offset)])
 	}
 	fmt.Println(consumer.Stats().Emitted, "outputs")
 	// Output:

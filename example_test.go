@@ -551,21 +551,32 @@ func ExampleConsumerOptions_topicPattern() {
 	// Output: [orders]
 }
 
-// A handler can outlive its claim. A store that keeps each partition's highest token and the offsets
-// that it has applied, in the same transaction as the data, rejects former owners and applies each
-// message once. The highest offset alone would drop messages that finish out of order or are replayed.
+// A handler can outlive its claim. This store keeps the highest token of each group and partition, and
+// the messages that it has applied, in the same transaction as the data. So it rejects former owners and
+// applies each message once. The highest offset alone would drop messages that finish out of order or are
+// replayed. Without the timestamp, it would drop new messages at reused offsets.
 func ExampleMessage_Token() {
-	var highestToken int64 // both for each partition
-	applied := map[int64]bool{}
-	store := func(msg *marshal.Message) string {
-		if msg.Token() < highestToken {
+	type fence struct { // tokens compare only within one group
+		group, topic string
+		partition    int32
+	}
+	type messageID struct {
+		topic             string
+		partition         int32
+		offset, timestamp int64
+	}
+	highest, applied := map[fence]int64{}, map[messageID]bool{}
+	store := func(group string, msg *marshal.Message) string {
+		key := fence{group, msg.Topic, msg.Partition}
+		if msg.Token() < highest[key] {
 			return "rejected"
 		}
-		highestToken = msg.Token()
-		if applied[msg.Offset] {
+		highest[key] = msg.Token()
+		id := messageID{msg.Topic, msg.Partition, msg.Offset, msg.Timestamp.UnixMilli()}
+		if applied[id] {
 			return "already stored"
 		}
-		applied[msg.Offset] = true
+		applied[id] = true
 		return "stored"
 	}
 
@@ -587,8 +598,8 @@ func ExampleMessage_Token() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	fmt.Println("worker-2, offset", msg.Offset, store(msg))
-	fmt.Println("worker-1, offset", stale.Offset, store(stale))
+	fmt.Println("worker-2, offset", msg.Offset, store(m.GroupID(), msg))
+	fmt.Println("worker-1, offset", stale.Offset, store(m.GroupID(), stale))
 	if err := msg.Commit(); err != nil {
 		log.Print(err)
 	}
@@ -707,7 +718,7 @@ func ExampleConsumer_Run_restart() {
 
 // A handler is a plain function, so its tests need no broker.
 func ExampleNewTestMessage() {
-	var highest int64
+	var highest int64 // a store keeps one for each group and partition
 	handle := func(_ context.Context, msg *marshal.Message) error {
 		if msg.Token() < highest {
 			return errors.New("fenced")

@@ -8,32 +8,33 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-// ledger stands for a database that keeps each partition's next offset and highest fencing token.
-type ledger struct {
-	next, token map[int32]int64
+// fence is what a highest fencing token is kept for. Tokens compare only within one group.
+type fence struct {
+	group, topic string
+	partition    int32
 }
 
-// assigned is an OnAssigned hook. It fences earlier owners, and continues at the stored offset.
-func (l *ledger) assigned(ctx context.Context, c *marshal.Claim) error {
-	if c.Token() < l.token[c.Partition] {
+// ledger stands for a group's connection to a database.
+type ledger struct {
+	group   string
+	highest map[fence]int64
+}
+
+// assigned is an OnAssigned hook. It fences the partition's earlier owners.
+func (l *ledger) assigned(_ context.Context, c *marshal.Claim) error {
+	key := fence{l.group, c.Topic, c.Partition}
+	if c.Token() < l.highest[key] {
 		return fmt.Errorf("token %d is stale", c.Token())
 	}
-	l.token[c.Partition] = c.Token()
-	if next := l.next[c.Partition]; next > c.Start {
-		return c.Progress(ctx, next)
-	}
+	l.highest[key] = c.Token()
 	return nil
 }
 
-func TestAssignedFencesAndSkipsAhead(t *testing.T) {
-	l := &ledger{next: map[int32]int64{3: 120}, token: map[int32]int64{}}
+func TestAssignedFencesEarlierOwnersOfItsGroup(t *testing.T) {
+	l := &ledger{group: "billing", highest: map[fence]int64{{"billing-v2", "orders", 3}: 900}}
 	claim := marshal.NewTestClaim("orders", 3, 100, 7) // partition 3, offset 100, token 7
 	if err := l.assigned(t.Context(), claim); err != nil {
 		t.Fatal(err)
-	}
-	// Progress refuses to go back, which shows where the hook has left the offset.
-	if claim.Progress(t.Context(), 119) == nil {
-		t.Error("the hook did not skip to offset 120")
 	}
 	if l.assigned(t.Context(), marshal.NewTestClaim("orders", 3, 100, 6)) == nil {
 		t.Error("the hook accepted an older token")
@@ -43,7 +44,7 @@ func TestAssignedFencesAndSkipsAhead(t *testing.T) {
 // A test calls a hook directly, with a claim that needs no broker.
 func ExampleNewTestClaim() {
 	ctx := context.Background()
-	l := &ledger{next: map[int32]int64{3: 120}, token: map[int32]int64{}}
+	l := &ledger{group: "billing", highest: map[fence]int64{}}
 	hooks := marshal.ClaimHooks{OnAssigned: l.assigned}
 
 	claim := marshal.NewTestClaim("orders", 3, 100, 7)

@@ -68,7 +68,7 @@ func inject(f pgtest.Fault, m *marshal.Message) {
 }
 
 func faultyHandler(db *pgxpool.Pool) marshal.Handler {
-	apply := creditOnce
+	apply := creditOnce(group)
 	if *unguarded {
 		apply = credit
 	}

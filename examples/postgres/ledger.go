@@ -27,37 +27,39 @@ func inTransaction(db *pgxpool.Pool, handle txHandler) marshal.Handler {
 	}
 }
 
-// creditOnce guards credit against former owners and redeliveries.
-func creditOnce(ctx context.Context, tx pgx.Tx, m *marshal.Message) error {
-	if err := checkToken(ctx, tx, m); err != nil {
-		return err
+// creditOnce guards credit against redeliveries, and against former owners in the group.
+func creditOnce(group string) txHandler {
+	return func(ctx context.Context, tx pgx.Tx, m *marshal.Message) error {
+		if err := checkToken(ctx, tx, group, m); err != nil {
+			return err
+		}
+		// Messages with different keys finish out of order, so the highest offset would not be enough.
+		inserted, err := tx.Exec(ctx, `INSERT INTO applied VALUES ($1, $2, $3, $4) ON CONFLICT DO NOTHING`,
+			m.Topic, m.Partition, m.Offset, m.Timestamp.UnixMilli())
+		if err != nil {
+			return err
+		}
+		if inserted.RowsAffected() == 0 {
+			return nil // already applied
+		}
+		return credit(ctx, tx, m)
 	}
-	// Messages with different keys finish out of order, so the highest offset would not be enough.
-	inserted, err := tx.Exec(ctx, `INSERT INTO applied VALUES ($1, $2, $3) ON CONFLICT DO NOTHING`,
-		m.Topic, m.Partition, m.Offset)
-	if err != nil {
-		return err
-	}
-	if inserted.RowsAffected() == 0 {
-		return nil // already applied
-	}
-	return credit(ctx, tx, m)
 }
 
-// checkToken fails if a newer owner has written to the database. Otherwise it locks the partition's
-// row, so that no newer owner can write until tx ends.
+// checkToken fails if a newer owner in the group has written to the database. Otherwise it locks the
+// partition's row, so that no newer owner can write until tx ends.
 //
 // Only raising the token takes an exclusive lock. One owner's transactions share the lock and run
 // concurrently; an upsert would serialize them, because it locks the row even if nothing changes.
-func checkToken(ctx context.Context, tx pgx.Tx, m *marshal.Message) error {
+func checkToken(ctx context.Context, tx pgx.Tx, group string, m *marshal.Message) error {
 	var batch pgx.Batch
-	batch.Queue(`INSERT INTO fences VALUES ($1, $2, $3) ON CONFLICT DO NOTHING`,
-		m.Topic, m.Partition, m.Token())
-	batch.Queue(`UPDATE fences SET token = $3 WHERE topic = $1 AND partition = $2 AND token < $3`,
-		m.Topic, m.Partition, m.Token())
+	batch.Queue(`INSERT INTO fences (group_id, topic, partition, token) VALUES ($1, $2, $3, $4) ON CONFLICT DO NOTHING`,
+		group, m.Topic, m.Partition, m.Token())
+	batch.Queue(`UPDATE fences SET token = $4 WHERE group_id = $1 AND topic = $2 AND partition = $3 AND token < $4`,
+		group, m.Topic, m.Partition, m.Token())
 	var highest int64
-	batch.Queue(`SELECT token FROM fences WHERE topic = $1 AND partition = $2 FOR SHARE`,
-		m.Topic, m.Partition).QueryRow(func(row pgx.Row) error { return row.Scan(&highest) })
+	batch.Queue(`SELECT token FROM fences WHERE group_id = $1 AND topic = $2 AND partition = $3 FOR SHARE`,
+		group, m.Topic, m.Partition).QueryRow(func(row pgx.Row) error { return row.Scan(&highest) })
 	if err := tx.SendBatch(ctx, &batch).Close(); err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"context"
 	_ "embed"
 	"testing"
+	"time"
 
 	"github.com/IBM/sarama"
 	"github.com/jackc/pgx/v5"
@@ -25,7 +26,7 @@ func TestCreditOnceSkipsDuplicatesAndFencesFormerOwners(t *testing.T) {
 	db, _ := pgtest.StartServer(t, schema)
 	ctx, cancel := context.WithTimeout(t.Context(), pgtest.Timeout)
 	defer cancel()
-	handle := inTransaction(db, creditOnce)
+	handle := inTransaction(db, creditOnce(group))
 	const oldToken, newToken = 1, 2
 	payment := func(account string, offset, token int64) *marshal.Message {
 		return marshal.NewTestMessage(sarama.ConsumerMessage{Topic: topic, Offset: offset, Key: []byte(account), Value: []byte("100")}, token)
@@ -38,7 +39,7 @@ func TestCreditOnceSkipsDuplicatesAndFencesFormerOwners(t *testing.T) {
 	tx, err := db.Begin(ctx)
 	require.NoError(t, err)
 	defer tx.Rollback(ctx)
-	require.NoError(t, creditOnce(ctx, tx, payment("slow", 2, oldToken)))
+	require.NoError(t, creditOnce(group)(ctx, tx, payment("slow", 2, oldToken)))
 	require.NoError(t, handle(ctx, payment("concurrent", 3, oldToken)))
 	takeover := make(chan error, 1)
 	go func() { takeover <- handle(ctx, payment("redelivered", 1, newToken)) }()
@@ -52,6 +53,38 @@ func TestCreditOnceSkipsDuplicatesAndFencesFormerOwners(t *testing.T) {
 
 	assert.ErrorIs(t, handle(ctx, payment("fenced", 4, oldToken)), errFenced)
 	assert.Equal(t, map[string]int64{"redelivered": 100, "out of order": 100, "slow": 100, "concurrent": 100}, balances(t, db))
+}
+
+// paymentAt returns a payment of 100 cents to the account "a".
+func paymentAt(offset int64, written time.Time, token int64) *marshal.Message {
+	return marshal.NewTestMessage(sarama.ConsumerMessage{Topic: topic, Offset: offset, Timestamp: written, Key: []byte("a"), Value: []byte("100")}, token)
+}
+
+func TestAPaymentAtAReusedOffsetIsAppliedOnce(t *testing.T) {
+	t.Parallel()
+	db, _ := pgtest.StartServer(t, schema)
+	handle := inTransaction(db, creditOnce(group))
+	for i, written := range pgtest.Timestamps {
+		for range 2 {
+			require.NoError(t, handle(t.Context(), paymentAt(0, written, 1)))
+			assert.EqualValues(t, 100*(i+1), balances(t, db)["a"], written)
+		}
+	}
+}
+
+// A newer group has higher tokens.
+func TestPaymentsContinueAfterARenameIsRolledBack(t *testing.T) {
+	t.Parallel()
+	db, _ := pgtest.StartServer(t, schema)
+	original, renamed := inTransaction(db, creditOnce(group)), inTransaction(db, creditOnce("renamed"))
+	ctx, written := t.Context(), time.Now()
+	require.NoError(t, original(ctx, paymentAt(0, written, 1)))
+	require.NoError(t, renamed(ctx, paymentAt(1, written, 1000)))
+
+	require.NoError(t, original(ctx, paymentAt(1, written, 2)))
+	require.NoError(t, original(ctx, paymentAt(2, written, 2)))
+	assert.ErrorIs(t, original(ctx, paymentAt(3, written, 1)), errFenced)
+	assert.EqualValues(t, 300, balances(t, db)["a"])
 }
 
 func balances(t *testing.T, db *pgxpool.Pool) map[string]int64 {

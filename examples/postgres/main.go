@@ -32,7 +32,7 @@ var (
 
 func main() {
 	flag.Parse()
-	if err := run(func(db *pgxpool.Pool) marshal.Handler { return inTransaction(db, creditOnce) }); err != nil {
+	if err := run(func(db *pgxpool.Pool) marshal.Handler { return inTransaction(db, creditOnce(group)) }); err != nil {
 		log.Fatal(err)
 	}
 }

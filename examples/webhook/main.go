@@ -94,8 +94,7 @@ func post(client *http.Client, url string) marshal.Handler {
 	}
 }
 
-// result tells Run what to do after a response. It builds its own error, because the client returns
-// none for a status such as 429, and wrapping a nil error would commit the message.
+// result tells Run what to do after a response.
 func result(resp *http.Response) error {
 	if resp.StatusCode/100 == 2 {
 		return nil

@@ -79,6 +79,23 @@ func TestOnlyBadReadingsAreDeadLettersInAnOutage(t *testing.T) {
 	assert.Equal(t, bad, f.DeadLetters())
 }
 
+func TestAReadingAtAReusedOffsetIsStoredOnce(t *testing.T) {
+	t.Parallel()
+	server, _ := pgtest.StartServer(t, schema)
+	db, err := connect(t.Context(), server.Config(), time.Minute)
+	require.NoError(t, err)
+	defer db.Close()
+	for i, written := range pgtest.Timestamps {
+		m := marshal.NewTestMessage(sarama.ConsumerMessage{Timestamp: written, Value: []byte(`{"sensor": "a", "humidity": 1}`)}, 1)
+		for range 2 {
+			require.NoError(t, write(db)(t.Context(), []*marshal.Message{m}))
+			var rows int
+			require.NoError(t, db.QueryRow(t.Context(), `SELECT count(*) FROM readings`).Scan(&rows))
+			assert.Equal(t, i+1, rows, written)
+		}
+	}
+}
+
 // Middleware wraps every non-nil result, so success must be nil.
 func TestBatchHandlerReturnsNilUnlessAMessageFails(t *testing.T) {
 	t.Parallel()

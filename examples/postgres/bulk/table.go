@@ -16,7 +16,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-var columns = []string{"topic", "partition", "offset", "sensor", "humidity"}
+var columns = []string{"topic", "partition", "offset", "timestamp_ms", "sensor", "humidity"}
 
 // parse returns a message's values for columns.
 func parse(m *marshal.Message) ([]any, error) {
@@ -27,7 +27,7 @@ func parse(m *marshal.Message) ([]any, error) {
 	if err := json.Unmarshal(m.Value, &r); err != nil {
 		return nil, err
 	}
-	return []any{m.Topic, m.Partition, m.Offset, r.Sensor, r.Humidity}, nil
+	return []any{m.Topic, m.Partition, m.Offset, m.Timestamp.UnixMilli(), r.Sensor, r.Humidity}, nil
 }
 
 // insert adds the rows that the table does not have yet. It adds none if it rejects one.
@@ -39,9 +39,9 @@ func insert(ctx context.Context, db *pgxpool.Pool, rows [][]any) error {
 		}
 		// The order prevents a deadlock with a former owner that is inserting the same rows.
 		_, err := tx.Exec(ctx, `
-			INSERT INTO readings (topic, partition, "offset", sensor, humidity)
-			SELECT * FROM incoming ORDER BY topic, partition, "offset"
-			ON CONFLICT (topic, partition, "offset") DO NOTHING`)
+			INSERT INTO readings (topic, partition, "offset", timestamp_ms, sensor, humidity)
+			SELECT * FROM incoming ORDER BY topic, partition, "offset", timestamp_ms
+			ON CONFLICT (topic, partition, "offset", timestamp_ms) DO NOTHING`)
 		return err
 	})
 	if isBadRow(err) {
@@ -77,7 +77,7 @@ func connect(ctx context.Context, config *pgxpool.Config, idleLimit time.Duratio
 	config.AfterConnect = func(ctx context.Context, conn *pgx.Conn) error {
 		_, err := conn.Exec(ctx, `
 			CREATE TEMPORARY TABLE incoming ON COMMIT DELETE ROWS AS
-			SELECT topic, partition, "offset", sensor, humidity FROM readings WITH NO DATA`)
+			SELECT topic, partition, "offset", timestamp_ms, sensor, humidity FROM readings WITH NO DATA`)
 		return err
 	}
 	return pgxpool.NewWithConfig(ctx, config)

@@ -24,10 +24,10 @@ import (
 var schema string
 
 var faults = []pgtest.StatementFault{
-	{Fault: pgtest.Fault{Name: "kill-before-save", Signal: syscall.SIGKILL}, Before: "UPDATE"},
-	{Fault: pgtest.Fault{Name: "kill-after-save", Signal: syscall.SIGKILL}, After: "UPDATE"},
-	{Fault: pgtest.Fault{Name: "freeze-after-save", Signal: syscall.SIGSTOP}, After: "UPDATE"},
-	{Fault: pgtest.Fault{Name: "freeze-before-save", Signal: syscall.SIGSTOP}, Before: "UPDATE"},
+	{Fault: pgtest.Fault{Name: "kill-before-save", Signal: syscall.SIGKILL}, Before: "WITH owner"},
+	{Fault: pgtest.Fault{Name: "kill-after-save", Signal: syscall.SIGKILL}, After: "WITH owner"},
+	{Fault: pgtest.Fault{Name: "freeze-after-save", Signal: syscall.SIGSTOP}, After: "WITH owner"},
+	{Fault: pgtest.Fault{Name: "freeze-before-save", Signal: syscall.SIGSTOP}, Before: "WITH owner"},
 }
 
 func TestMain(m *testing.M) {
@@ -77,45 +77,87 @@ func TestTotalsSurviveAHandoverInAnOutage(t *testing.T) {
 	assert.Empty(t, f.DeadLetters())
 }
 
+// ones returns messages with the value 1, at these offsets of partition 0.
+func ones(token int64, offsets ...int64) (ms []*marshal.Message) {
+	for _, offset := range offsets {
+		ms = append(ms, marshal.NewTestMessage(sarama.ConsumerMessage{Topic: topic, Offset: offset, Value: []byte("1")}, token))
+	}
+	return ms
+}
+
+func claim(token int64) *marshal.Claim { return marshal.NewTestClaim(topic, 0, 0, token) }
+
 func TestLateDatabaseWritesAreFencedAndChangeNoTotal(t *testing.T) {
 	t.Parallel()
 	db, _ := pgtest.StartServer(t, schema)
-	ctx, s := t.Context(), newStore(db)
+	ctx, s := t.Context(), newStore(db, group)
 	const oldToken, newToken = 1, 2
-	ones := func(token int64, offsets ...int64) (ms []*marshal.Message) {
-		for _, offset := range offsets {
-			ms = append(ms, marshal.NewTestMessage(sarama.ConsumerMessage{Topic: topic, Offset: offset, Value: []byte("1")}, token))
-		}
-		return ms
-	}
 
-	require.NoError(t, s.load(ctx, claimID{topic, 0, oldToken}))
-	late := s.get(ones(oldToken, 0)[0])
-	late.counted, late.total = offsets{0, 1}, 1
+	require.NoError(t, s.assigned(ctx, claim(oldToken)))
+	require.NoError(t, newStore(db, group).add(ctx, ones(oldToken, 0, 1))) // s does not learn the result
 	require.NoError(t, s.add(ctx, ones(oldToken, 0, 1, 2)))
-	assert.ErrorIs(t, s.save(ctx, late), errFenced)
+	assert.EqualValues(t, 3, s.total(claimID{topic, 0, oldToken}), "a save that timed out but took effect")
+	require.NoError(t, s.add(ctx, ones(oldToken, 0)))
 	assert.Equal(t, []int64{3}, totals(t, db), "an earlier save that arrives late")
 
 	assert.ErrorIs(t, s.add(ctx, ones(newToken, 3)), errFenced, "a claim that is not loaded")
-	require.NoError(t, s.load(ctx, claimID{topic, 0, newToken}))
+	require.NoError(t, s.assigned(ctx, claim(newToken)))
+	assert.EqualValues(t, 3, s.total(claimID{topic, 0, newToken}))
 	assert.ErrorIs(t, s.add(ctx, ones(oldToken, 3, 4)), errFenced)
-	assert.ErrorIs(t, s.load(ctx, claimID{topic, 0, oldToken}), errFenced)
+	assert.ErrorIs(t, s.assigned(ctx, claim(oldToken)), errFenced)
 	assert.Equal(t, []int64{3}, totals(t, db), "a former owner")
 
 	require.NoError(t, s.add(ctx, ones(newToken, 1, 2, 3)))
 	assert.Equal(t, []int64{4}, totals(t, db), "a redelivery")
 
-	late = s.get(ones(newToken, 4)[0])
-	late.counted, late.total = offsets{0, 5}, 5
-	require.NoError(t, s.load(ctx, claimID{topic, 0, newToken}))
-	assert.ErrorIs(t, s.save(ctx, late), errFenced, "a save from before a handover that was cancelled")
-
+	require.NoError(t, s.assigned(ctx, claim(newToken)), "a handover that was cancelled")
 	require.NoError(t, s.add(ctx, ones(newToken, 9)))
 	require.NoError(t, s.add(ctx, ones(newToken, 6, 4, 6)))
-	successor := newStore(db)
-	require.NoError(t, successor.load(ctx, claimID{topic, 0, newToken + 1}))
+	successor := newStore(db, group)
+	require.NoError(t, successor.assigned(ctx, claim(newToken+1)))
 	require.NoError(t, successor.add(ctx, ones(newToken+1, 4, 5, 6, 9)))
 	assert.Equal(t, []int64{8}, totals(t, db), "replays in any order")
+}
+
+func TestAClickAtAReusedOffsetCountsOnce(t *testing.T) {
+	t.Parallel()
+	db, _ := pgtest.StartServer(t, schema)
+	s := newStore(db, group)
+	require.NoError(t, s.assigned(t.Context(), claim(1)))
+	for i, written := range pgtest.Timestamps {
+		batch := ones(1, 0)
+		batch[0].Timestamp = written
+		for range 2 {
+			require.NoError(t, s.add(t.Context(), batch))
+			assert.Equal(t, []int64{int64(i + 1)}, totals(t, db), written)
+		}
+	}
+}
+
+// A newer group has higher tokens.
+func TestCountingContinuesAfterARenameIsRolledBack(t *testing.T) {
+	t.Parallel()
+	db, _ := pgtest.StartServer(t, schema)
+	for i, owner := range []struct {
+		group string
+		token int64
+	}{{group, 1}, {"renamed", 1000}, {group, 2}} {
+		s := newStore(db, owner.group)
+		require.NoError(t, s.assigned(t.Context(), claim(owner.token)))
+		require.NoError(t, s.add(t.Context(), ones(owner.token, 0, int64(i))))
+	}
+	assert.Equal(t, []int64{3}, totals(t, db))
+}
+
+func TestABatchOfOnlyMalformedClicksFailsOnlyThose(t *testing.T) {
+	t.Parallel()
+	db, _ := pgtest.StartServer(t, schema)
+	s, batch := newStore(db, group), ones(1, 0)
+	require.NoError(t, s.assigned(t.Context(), claim(1)))
+	batch[0].Value = []byte("one")
+	var failed marshal.BatchErrors
+	require.ErrorAs(t, s.add(t.Context(), batch), &failed)
+	assert.True(t, marshal.IsPermanent(failed[batch[0]]))
 }
 
 // fleet is a pgtest.Fleet that also tracks each partition's expected total.

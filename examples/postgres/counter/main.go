@@ -57,7 +57,7 @@ func run(config *pgxpool.Config) error {
 		return err
 	}
 	defer m.Terminate()
-	return consume(ctx, m, newStore(db))
+	return consume(ctx, m, newStore(db, group))
 }
 
 // consume counts the topic's messages until ctx ends.
@@ -77,21 +77,18 @@ func consume(ctx context.Context, m *marshal.Marshaler, s *store) error {
 	})
 }
 
-// add adds each message's value to its partition's total. It changes a copy of the counter, so a
-// failed save leaves nothing to undo.
+// add adds each message's value to its partition's total, unless that message was counted before.
 func (s *store) add(ctx context.Context, ms []*marshal.Message) error {
-	c, malformed := s.get(ms[0]), marshal.BatchErrors{}
+	valid, malformed := clicks{}, marshal.BatchErrors{}
 	for _, m := range ms {
-		n, err := strconv.ParseInt(string(m.Value), 10, 32)
+		amount, err := strconv.ParseInt(string(m.Value), 10, 32)
 		if err != nil {
-			malformed[m] = marshal.Permanent(err) // its offset stays uncounted, for a replay
+			malformed[m] = marshal.Permanent(err) // it stays uncounted, for a replay
 			continue
 		}
-		if c.counted.add(m.Offset) { // false if it was counted before
-			c.total += n
-		}
+		valid.add(m, amount)
 	}
-	if err := s.save(ctx, c); err != nil {
+	if err := s.save(ctx, claimID{ms[0].Topic, ms[0].Partition, ms[0].Token()}, valid); err != nil {
 		return err
 	}
 	return malformed.Err()

@@ -27,6 +27,10 @@ import (
 // Partitions is the number of partitions of a fleet's topic.
 const Partitions = 4
 
+// Timestamps are those of different messages at one offset. Two are as close as Kafka's can be. The
+// zero time is that of a message without a timestamp.
+var Timestamps = []time.Time{time.UnixMilli(1_800_000_000_000), time.UnixMilli(1_800_000_000_001), {}}
+
 // Main runs the tests, or calls worker if a Fleet started this process.
 func Main(m *testing.M, worker func() error) {
 	flag.Parse()

@@ -254,7 +254,19 @@ func TestForwardExamplesRespondAndStoreAsDocumented(t *testing.T) {
 		}
 		for _, offset := range []int{21, 20, 21} { // null keys
 			service.send(headersAt(0, offset), orderJSON(offset))
-			want[fmt.Sprint("0 ", offset)] = offset
+			want[fmt.Sprintf("0 %d 0", offset)] = offset
+		}
+		// Offsets are reused in a re-created topic. Order 2 has a lower offset than order 1, and this timestamp.
+		for timestamp, stored := range map[int]int{999: 1, 1000: 1, 1001: 2} {
+			key := fmt.Sprint("at-", timestamp)
+			for i, m := range [][2]int{{10, 1000}, {0, timestamp}} {
+				header := headersAt(0, m[0])
+				header.Set("Marshal-Key", key)
+				header.Set("Ce-Type", "marshal.message")
+				header.Set("Ce-Id", fmt.Sprintf("orders/0/%d/%d", m[0], m[1]))
+				service.send(header, orderJSON(i+1))
+			}
+			want[key] = stored
 		}
 		assert.Equal(t, want, service.stored())
 

@@ -7,7 +7,8 @@ from contextlib import closing
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS latest (
-    topic TEXT, key TEXT, kafka_partition INTEGER, kafka_offset INTEGER, invoice TEXT,
+    topic TEXT, key TEXT, kafka_partition INTEGER, kafka_offset INTEGER,
+    kafka_time INTEGER, invoice TEXT,
     PRIMARY KEY (topic, key)
 )
 """
@@ -38,18 +39,24 @@ def save(db: sqlite3.Connection, headers: dict[str, str], invoice: str) -> None:
     """Store the key's latest invoice, unless a later message has already done so."""
     partition = int(headers["marshal-partition"])
     offset = int(headers["marshal-offset"])
+    # The ID ends with the timestamp, unless the record is a CloudEvent of its own.
+    generated = headers.get("ce-type") == "marshal.message"
+    timestamp = int(headers["ce-id"].rpartition("/")[2]) if generated else 0
     # A message with a null key gets its own row. No percent-encoded key has a space.
-    key = headers.get("marshal-key", f"{partition} {offset}")
+    key = headers.get("marshal-key", f"{partition} {offset} {timestamp}")
     db.execute(
         """
-        INSERT INTO latest (topic, key, kafka_partition, kafka_offset, invoice)
-        VALUES (?, ?, ?, ?, ?)
+        INSERT INTO latest
+            (topic, key, kafka_partition, kafka_offset, kafka_time, invoice)
+        VALUES (?, ?, ?, ?, ?, ?)
         ON CONFLICT (topic, key) DO UPDATE SET
             kafka_partition = excluded.kafka_partition,
             kafka_offset = excluded.kafka_offset,
+            kafka_time = excluded.kafka_time,
             invoice = excluded.invoice
         WHERE excluded.kafka_offset >= latest.kafka_offset
+           OR excluded.kafka_time > latest.kafka_time
            OR excluded.kafka_partition <> latest.kafka_partition
         """,
-        (headers["marshal-topic"], key, partition, offset, invoice),
+        (headers["marshal-topic"], key, partition, offset, timestamp, invoice),
     )

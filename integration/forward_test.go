@@ -4,16 +4,22 @@ package integration
 
 import (
 	"fmt"
+	"io"
 	"log"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil/workers"
@@ -101,4 +107,48 @@ func TestForwardStaysExactlyOnceThroughKills(t *testing.T) {
 	}
 	p.check()
 	require.Positive(t, p.countLogged("the connection broke")+p.countLogged("cannot connect to the service"))
+}
+
+func TestForwardPostsOnlyCommittedRecordsAndWhyExplainsItsWait(t *testing.T) {
+	runInParallel(t)
+	s := newFixture(t)
+	topic, brokers, command := s.topic("t", 1, nil), strings.Join(s.addrs, ","), buildCommand(t)
+	producer, err := kgo.NewClient(kgo.SeedBrokers(s.addrs...), kgo.TransactionalID("forward-"+s.run), kgo.TransactionTimeout(5*time.Minute))
+	require.NoError(t, err)
+	defer producer.Close()
+	begin := func(value string) {
+		require.NoError(t, producer.BeginTransaction())
+		require.NoError(t, producer.ProduceSync(t.Context(), &kgo.Record{Topic: topic, Key: []byte("key"), Value: []byte(value)}).FirstErr())
+	}
+	begin("committed")
+	require.NoError(t, producer.EndTransaction(t.Context(), kgo.TryCommit))
+	begin("aborted")
+	require.NoError(t, producer.EndTransaction(t.Context(), kgo.TryAbort))
+	begin("open")
+
+	var mu sync.Mutex
+	var values []string
+	posted := func() []string {
+		mu.Lock()
+		defer mu.Unlock()
+		return slices.Clone(values)
+	}
+	service := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		value, _ := io.ReadAll(r.Body)
+		mu.Lock()
+		defer mu.Unlock()
+		values = append(values, string(value))
+	}))
+	defer service.Close()
+	(&program{s: s, name: "forwarder", args: []string{command, "forward", "-brokers", brokers, "-group", s.group, "-topic", topic, "-url", service.URL}}).start()
+
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		why, _ := exec.CommandContext(t.Context(), command, "why", "-brokers", brokers, "-group", s.group).CombinedOutput()
+		assert.Contains(c, string(why), "behind an open transaction that begins at offset 4")
+	}, time.Minute, time.Second)
+	assert.Equal(t, []string{"committed"}, posted())
+
+	require.NoError(t, producer.EndTransaction(t.Context(), kgo.TryCommit))
+	s.wait("the record of the last transaction", func() bool { return len(posted()) > 1 })
+	assert.Equal(t, []string{"committed", "open"}, posted())
 }

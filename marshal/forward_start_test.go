@@ -112,22 +112,27 @@ func TestForwardLogsItsSettingsAndWarnings(t *testing.T) {
 func TestForwardChoosesTheIsolationLevel(t *testing.T) {
 	const once = "-exactly-once -output-topic out "
 	config := "-config " + tempFile(t, "isolation.level=read_committed\n") + " "
+	silent := "-config " + tempFile(t, "client.id=a\n") + " "
 	for args, committed := range map[string]bool{
-		"": false, "-read-committed": true, once: true, config: true, config + "-read-committed=false": false,
+		"": true, "-read-committed": true, "-read-committed=false": false, once: true, silent: true,
+		config: true, config + "-read-committed=false": false,
 	} {
 		s, tool, err := parseForwardWith(forwardFlags + args)
 		require.NoError(t, err, args)
 		assert.Equal(t, committed, s.consumerOptions.IsolationLevel == sarama.ReadCommitted, args)
 		assert.Equal(t, marshal.LeaseTTL, s.lease)
-		if tool.sarama != nil {
-			assert.Equal(t, committed, kafka.FileReadsCommitted(tool.sarama), args)
+		if !committed && tool.sarama != nil {
+			assert.False(t, kafka.FileReadsCommitted(tool.sarama), "the file would override %s", args)
 		}
 	}
-	_, _, err := parseForwardWith(forwardFlags + once + "-read-committed=false")
+	s, _, err := parseForwardWith(forwardFlags, "MARSHAL_READ_COMMITTED=false")
+	require.NoError(t, err)
+	assert.Equal(t, sarama.ReadUncommitted, s.consumerOptions.IsolationLevel)
+	_, _, err = parseForwardWith(forwardFlags + once + "-read-committed=false")
 	assert.ErrorContains(t, err, "cannot be combined")
 }
 
-func TestForwardWithReadCommittedPostsNoAbortedRecord(t *testing.T) {
+func TestForwardPostsNoAbortedRecord(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)
 		producer := f.transactor()
@@ -142,7 +147,7 @@ func TestForwardWithReadCommittedPostsNoAbortedRecord(t *testing.T) {
 			if r.Header.Get("Marshal-Key") == "transaction" {
 				offsets <- r.Header.Get("Marshal-Offset")
 			}
-		}, "-read-committed")
+		})
 		select {
 		case first := <-offsets:
 			assert.Equal(t, "22", first, "offset 20 was aborted, and 21 is its transaction marker")
@@ -150,4 +155,72 @@ func TestForwardWithReadCommittedPostsNoAbortedRecord(t *testing.T) {
 			t.Fatal("the committed record was not posted")
 		}
 	})
+}
+
+func TestWhyExplainsThatAForwarderWaitsForAnOpenTransaction(t *testing.T) {
+	for name, busy := range map[string]bool{"idle": false, "busy with another partition": true} {
+		t.Run(name, func(t *testing.T) {
+			simulate(t, func(t *testing.T) {
+				f := newFleet(t)
+				producer := f.transactor()
+				defer producer.Close()
+				begin := func() {
+					require.NoError(t, producer.BeginTransaction())
+					require.NoError(t, producer.ProduceSync(timeoutContext(t), &kgo.Record{Topic: "orders"}).FirstErr())
+				}
+				begin()
+				require.NoError(t, producer.EndTransaction(timeoutContext(t), kgo.TryAbort)) // offsets 20 and 21
+				begin()
+				var posted atomic.Int32
+				f.forward(func(_ http.ResponseWriter, r *http.Request) {
+					if posted.Add(1); busy && r.Header.Get("Marshal-Partition") == "1" && r.Header.Get("Marshal-Offset") == "19" {
+						time.Sleep(25 * time.Second)
+					}
+				})
+				why := func() string {
+					_, out, _ := f.command("why", "-group", "orders", "-topic", "orders", "-partition", "0")
+					return out
+				}
+				time.Sleep(20 * time.Second)
+				assert.Regexp(t, `(?s)ERROR stuck.*behind an open transaction that begins at offset 22.*producer commits or aborts`, why())
+				assert.EqualValues(t, 120, posted.Load())
+
+				require.NoError(t, producer.EndTransaction(timeoutContext(t), kgo.TryAbort))
+				time.Sleep(10 * time.Second)
+				assert.NotRegexp(t, "ERROR|WARNING", why())
+				_, state, _ := f.command("state", "-group", "orders", "-o", "json")
+				assert.NotRegexp(t, `"lag":[1-9]`, state, "aborted records should leave no lag")
+				assert.EqualValues(t, 120, posted.Load())
+			})
+		})
+	}
+}
+
+func TestForwardResumesAfterASeekToTheEndDuringATransaction(t *testing.T) {
+	for flag, want := range map[string]int32{"-read-committed": 2, "-read-committed=false": 1} {
+		t.Run(flag, func(t *testing.T) {
+			simulate(t, func(t *testing.T) {
+				f := newFleet(t)
+				producer := f.transactor()
+				defer producer.Close()
+				produce := func() {
+					require.NoError(t, producer.ProduceSync(timeoutContext(t), &kgo.Record{Topic: "orders"}).FirstErr())
+				}
+				require.NoError(t, producer.BeginTransaction())
+				produce()
+				var posted atomic.Int32
+				f.forward(func(http.ResponseWriter, *http.Request) { posted.Add(1) })
+				time.Sleep(5 * time.Second)
+				code, _, errs := f.command("seek", "-group", "orders", "-topic", "orders", "-partition", "0", "-latest", flag)
+				require.Zero(t, code, errs)
+				produce()
+				assert.Contains(t, f.waitForWhy("ERROR stuck: orders/0"), "open transaction that begins at offset 20")
+				assert.EqualValues(t, 120, posted.Load())
+
+				require.NoError(t, producer.EndTransaction(timeoutContext(t), kgo.TryCommit))
+				time.Sleep(5 * time.Second)
+				assert.Equal(t, 120+want, posted.Load())
+			})
+		})
+	}
 }

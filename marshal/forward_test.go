@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -84,6 +85,7 @@ func TestForwardFlagsOverrideEnvironmentVariables(t *testing.T) {
 	}, s.runOptions)
 	assert.Equal(t, marshal.ConsumerOptions{
 		StartOffset: marshal.StartAt(time.Date(2026, 1, 31, 8, 0, 0, 0, time.UTC)), DrainTimeout: 125 * time.Second,
+		IsolationLevel: sarama.ReadCommitted,
 	}, s.consumerOptions)
 
 	s, _, err = parseForwardWith(forwardFlags, "MARSHAL_CONCURRENCY=256", "MARSHAL_MAX_HEADER_BYTES=4096", "MARSHAL_ADAPT_RATE=off")

@@ -35,6 +35,10 @@ func (g *Group) forwarderAdvice(p Problem, sources sharing, member *lease.Instan
 		}
 		return advice + "add forwarders, or raise -concurrency. With -order partition, add partitions instead."
 	case "stuck":
+		if strings.Contains(p.Text, openTransaction) {
+			return "Unless -read-committed is off, the forwarder waits until the producer commits or aborts it. " +
+				"Kafka aborts it after the producer's transaction.timeout.ms. If it lasts longer, run kafka-transactions find-hanging."
+		}
 		if member.Load.InFlight > 0 {
 			return "Read the logs of the forwarder and of the service. " + unanswered
 		}
@@ -58,6 +62,8 @@ func (g *Group) forwarderAdvice(p Problem, sources sharing, member *lease.Instan
 	}
 	return ""
 }
+
+const openTransaction = ", behind an open transaction that begins at offset "
 
 const unanswered = "A request that the service does not answer ends at -request-timeout, and is then sent again."
 

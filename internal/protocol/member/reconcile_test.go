@@ -204,14 +204,12 @@ func TestNewerWireVersionEndsClaimsAndReportsUpgradeNeeded(t *testing.T) {
 	q := s.process("q", Config{}, want())
 	s.pass(time.Second)
 	k := part(0)
-	p.commit(k, 3)
 	s.append(lease.Record{Kind: lease.KindNewer, Version: 3, Instance: q.id, Seq: q.m.own.seq + 1})
 	s.pass(readDelay)
 	assert.True(t, p.has(UpgradeNeeded))
 	assert.True(t, p.ended)
 	assert.True(t, p.did(Stop, k))
-	require.Len(t, p.recordsOf(lease.KindLeave), 1, "a Leave should free its partitions at once")
-	assert.Equal(t, []int64{3}, p.recordsOf(lease.KindLeave)[0].Release.Keys[0].Next)
+	assert.Empty(t, p.recordsOf(lease.KindLeave), "its world state may be wrong, so it writes nothing more")
 }
 
 func TestLostSeekIsWrittenAgainUnlessSuperseded(t *testing.T) {

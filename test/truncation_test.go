@@ -2,6 +2,7 @@ package test
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -496,5 +497,53 @@ func TestProgressPastACleanElectionRepeatsNothing(t *testing.T) {
 		e.WaitCommitted("t", 0, 151)
 		assert.Equal(t, []int64{150}, w.read.offsets("t", 0))
 		assert.Zero(t, e.logs.Count("warning", ""))
+	})
+}
+
+// The new owner jumps over an inherited range that reaches the end of the log, so no record follows the jump.
+func TestOwnerThatHasSkippedFinishedRangesRewindsAfterAnUncleanElection(t *testing.T) {
+	for _, rack := range []string{"", "rack"} {
+		for _, cleanElections := range []int{0, 1, 2} {
+			simulateSubtest(t, fmt.Sprintf("rack %q, %d clean elections", rack, cleanElections), func(t *testing.T) {
+				e, o := newElectionEnv(t), marshal.ConsumerOptions{FinishedRanges: true, MaxBytes: 200, DrainTimeout: time.Second}
+				first := e.workerWith("first", "", o, false, failFirst(errDeclined))
+				time.Sleep(3 * time.Second)
+				for range cleanElections {
+					e.electCleanly()
+					time.Sleep(3 * time.Second)
+				}
+				before := e.counts()
+				w := e.replace(first, "next", rack, o)
+				e.WaitCommitted("t", 0, 100)
+				time.Sleep(3 * time.Second)
+				now := e.counts()
+				assert.Less(t, now.byLeader+now.byFollower-before.byLeader-before.byFollower, 100, "the range must be skipped")
+				assert.Zero(t, now.followerErrors)
+
+				e.elect(60)
+				e.produce(0, 70)
+				e.WaitCommitted("t", 0, 130)
+				assert.ElementsMatch(t, append([]int64{0}, upTo(130)[60:]...), w.read.offsets("t", 0))
+			})
+		}
+	}
+}
+
+// The inherited ranges are valid for the epoch of the election, which has no records. A follower knows no such epoch.
+func TestFollowerAcceptsAnOwnerThatHasSkippedFinishedRanges(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		e, o := newElectionEnv(t), marshal.ConsumerOptions{FinishedRanges: true, MaxBytes: 200, DrainTimeout: time.Second}
+		e.electCleanly()
+		first := e.workerWith("first", "", o, false, failFirst(errDeclined))
+		time.Sleep(3 * time.Second)
+		w := e.replace(first, "next", "rack", o)
+		e.WaitCommitted("t", 0, 100)
+		time.Sleep(3 * time.Second)
+		before := e.counts()
+		e.produce(0, 10)
+		e.WaitCommitted("t", 0, 110)
+		assert.Equal(t, servedCounts{byLeader: before.byLeader, byFollower: before.byFollower + 10}, e.counts())
+		assert.ElementsMatch(t, append([]int64{0}, upTo(110)[100:]...), w.read.offsets("t", 0))
+		assert.False(t, e.logs.Has("warning", "OFFSET_OUT_OF_RANGE"))
 	})
 }

@@ -431,3 +431,20 @@ func TestRewindStandsIfTheLogGrowsWhileASecondBrokerIsAsked(t *testing.T) {
 		expectOffsets(t, r, 0, 11)
 	})
 }
+
+// The owner reads on while Seek waits for a broker that has just died.
+func TestSeekToTheEndRewindsNothingWhileASecondBrokerIsAsked(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		e := newIsolationEnv(t, "")
+		c := e.consume(e.join("a"), marshal.ConsumerOptions{}, "t")
+		k := collect(t, c)
+		e.WaitCommitted("t", 0, 10)
+		slow := e.slowBystanders(time.Second)
+		produced := time.AfterFunc(500*time.Millisecond, func() { e.ProduceNumbered("t", 1, 10, 10) })
+		require.NoError(t, c.Seek(within(t, patience), "t", 0, sarama.OffsetNewest))
+		require.False(t, produced.Stop(), "the seek must have waited")
+		slow.Remove()
+		time.Sleep(5 * time.Second)
+		assert.Equal(t, upTo(20), k.offsets("t", 0))
+	})
+}

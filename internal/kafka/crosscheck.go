@@ -63,6 +63,13 @@ func (c *Client) CrossCheck(ctx context.Context, topics ...string) (outdated boo
 	return c.cacheDiffers(home, topics)
 }
 
+// ConfirmLeaders cross-checks the cached leaders of some topics, and refreshes them if they are outdated.
+func (c *Client) ConfirmLeaders(ctx context.Context, topics ...string) {
+	if c.CrossCheck(ctx, topics...) {
+		_, _ = c.Topics(ctx, topics...) // it fails only for reasons that fail the caller's next request too
+	}
+}
+
 // lookups counts the recent metadata requests.
 type lookups struct {
 	since time.Time

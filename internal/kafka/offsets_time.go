@@ -21,9 +21,7 @@ func (c *Client) OffsetsOrEnd(ctx context.Context, queries []OffsetQuery) []Offs
 	if !anyEnd {
 		return results
 	}
-	if c.CrossCheck(ctx, topics...) {
-		_, _ = c.Topics(ctx, topics...) // it fails only for reasons that fail the queries too
-	}
+	c.ConfirmLeaders(ctx, topics...)
 	// Another caller may have corrected the cache too. The ends of other partitions must stand, because
 	// later ones would skip what was written during the cross-check.
 	now := c.cachedView(topics)

@@ -423,3 +423,24 @@ func TestManualCallsRejectBadArguments(t *testing.T) {
 		assert.True(t, m.IsClaimed("t", 0))
 	})
 }
+
+func TestManualClaimOfAWholeTopicWaitsForItsStartOffsets(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		require.NoError(t, b.DeleteRecords("t", 1, 3))
+		b.SetOffset("t", 2, 7)
+		m := b.marshaler("a")
+		outage := b.leaderless("t", 3)
+		_, err := m.Claim(within(t, callLimit), "t", -1)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		assert.ErrorContains(t, err, "t/3")
+		eventually(t, "the topic to be free", func() bool { return !m.IsClaimed("t", 0) })
+
+		time.AfterFunc(time.Second, outage.Remove)
+		require.True(t, m.ClaimPartition("t", -1))
+		for partition, start := range []int64{0, 3, 7, 0} {
+			assert.Equal(t, start, m.GetPartitionClaim("t", partition).LastOffset, "partition %d", partition)
+		}
+	})
+}

@@ -80,8 +80,6 @@ func TestIsRetryAfterAndIsUnavailableReturnTheDelay(t *testing.T) {
 	assert.False(t, ok)
 	d, ok = marshal.IsUnavailable(marshal.Unavailable(errDeclined, time.Second))
 	assert.True(t, ok && d == time.Second)
-	assert.NoError(t, marshal.RetryAfter(nil, time.Second))
-	assert.NoError(t, marshal.Unavailable(nil, time.Second))
 }
 
 func TestRateLimitHoldsWhileWorkersJoinAndLeave(t *testing.T) {
@@ -150,4 +148,22 @@ func TestSetConcurrencyAndSetRateLimitWorkBeforeAndDuringRun(t *testing.T) {
 		c.Terminate(true)
 		assert.ErrorIs(t, c.SetConcurrency(2), marshal.ErrTerminated)
 	})
+}
+
+// An HTTP client returns a nil error with a status such as 429.
+func TestRetryAfterAndUnavailableRetryWithoutAnError(t *testing.T) {
+	for name, wait := range map[string]func(error, time.Duration) error{"RetryAfter": marshal.RetryAfter, "Unavailable": marshal.Unavailable} {
+		simulateSubtest(t, name, func(t *testing.T) {
+			w := runEnv(t, "a").runWorker("a", quickCommits, marshal.RunOptions{}, nil)
+			call := w.expect(0)[0]
+			began := time.Now()
+			call.result <- wait(nil, 5*time.Second)
+			call = w.expect(0)[0]
+			assert.GreaterOrEqual(t, time.Since(began), 5*time.Second)
+			assert.True(t, w.logs.WaitFor("warning", "gave no error; return nil if the work is finished"), w.logs.Lines())
+			call.result <- nil
+			w.awaitPosition(1)
+		})
+	}
+	assert.NoError(t, marshal.Permanent(nil))
 }

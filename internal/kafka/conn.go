@@ -41,6 +41,7 @@ type conn struct {
 	pool      *pool     // nil while it is being opened
 	forFetch  bool      // it was dialed for a fetch, and has not been acquired yet
 	dedicated bool      // see need
+	openedAt  time.Time // when it joined the pool
 	aliveAt   time.Time // when the latest response arrived
 	throttle  throttle  // announced in that response
 

@@ -32,7 +32,7 @@ type testStream struct {
 
 func newTestStream(t *testing.T, c *Client) *testStream {
 	s := &testStream{t: t}
-	s.Stream = c.NewStream(t.Context(), func() bool { return !s.forbidden.Load() }, func(records []*Record, retryIn time.Duration) {
+	s.Stream = c.NewStream(t.Context(), func() bool { return !s.forbidden.Load() }, nil, func(records []*Record, retryIn time.Duration) {
 		for _, r := range records {
 			_, again := s.results.Swap(r, retryIn)
 			assert.False(t, again, "a record must be reported as done only once")

@@ -47,6 +47,7 @@ type Config[M any] struct {
 	Clock   clock.Clock
 	Fetcher *fetch.Fetcher
 	Client  *kafka.Client   // writes dead letters and outputs
+	History kafka.History   // says when their producer IDs are lost; may be nil
 	Closed  <-chan struct{} // closed when the host has terminated
 }
 

@@ -51,7 +51,7 @@ func startEmitting(t *testing.T, s emitSetup, handler func(*emitHost, context.Co
 		s.Transactions = h
 	}
 	s.prepare = func(b *batchHost) {
-		h.batchHost, b.runner.newSink = b, func(*kafka.Client) output.Sink { return h }
+		h.batchHost, b.runner.newSink = b, func(*kafka.Client, kafka.History) output.Sink { return h }
 		if !s.batches {
 			b.runner.batches = nil
 			b.runner.config.Handler = func(ctx context.Context, m *message) error { return handler(h, ctx, m) }

@@ -76,6 +76,9 @@ func Dial(name string, brokers []string, options ...Option) (*KafkaCluster, erro
 // unsafe coordination topic or [ErrAuthentication], and returns [ErrAuthorization] if an ACL is
 // missing. An error says what was tried, and leaves no connection or goroutine behind.
 //
+// If the topic is missing and cannot get three replicas, DialContext waits until Kafka has enough brokers
+// for its own topic __consumer_offsets. So a worker can start together with a new cluster.
+//
 // A request that describes, creates or grows the topic is not repeated while it is pending. If the
 // topic's settings take over 5 s to arrive, DialContext warns and continues without checking them,
 // unless it has to add partitions.
@@ -382,7 +385,7 @@ func (c *KafkaCluster) newShardReader(shard int32) *coordlog.Reader {
 // ensureTopic creates or validates the coordination topic. seen is as in kafka.TopicSpec.
 func (c *KafkaCluster) ensureTopic(ctx context.Context, seen map[string]kafka.Topic) (kafka.Topic, error) {
 	topic, warnings, err := c.client.EnsureTopic(ctx, kafka.TopicSpec{
-		Name: c.settings.topic, Partitions: shards, Retention: logRetention, MayCreate: c.settings.createsTopic, Seen: seen,
+		Name: c.settings.topic, Partitions: shards, Retention: logRetention, MayCreate: c.settings.createsTopic, Group: c.settings.group, Seen: seen,
 	}, func(t kafka.Topic) error { return inspection.CheckExpandable(ctx, len(t.Partitions), c.newShardReader) })
 	// Only Dial passes seen. A running worker tries again after an error, so it leaves the warnings
 	// to the attempt that succeeds.

@@ -2,6 +2,8 @@ package marshal
 
 import (
 	"context"
+	"fmt"
+	"runtime"
 	"testing"
 	"time"
 
@@ -84,5 +86,82 @@ func TestFastReclaimAfterACrashDoesNotWaitForTheOldLease(t *testing.T) {
 		k2 := collect(t, b.consumer(m2, ConsumerOptions{FastReclaim: true}, "t"))
 		eventually(t, "all messages", func() bool { return k2.count() >= 40 })
 		assert.Less(t, time.Since(began), 8*time.Second, "FastReclaim must not wait for the old lease")
+	})
+}
+
+// An instance ends just after the broker has acknowledged its Join. The next one's Join has the same number, and is lost.
+func TestAcknowledgementDoesNotReachTheNextInstance(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a")
+		c, events := b.listenedConsumer(t, m, ConsumerOptions{}, "t")
+		k := collect(t, c)
+		time.Sleep(2500 * time.Millisecond)
+		end := func() int64 {
+			_, next, err := b.Offsets(MarshalTopic, lease.ShardOf(testGroup))
+			require.NoError(t, err)
+			return next
+		}
+
+		m.group.mu.Lock()
+		before := end()
+		m.end("test")
+		m.rejoin()
+		for end() == before {
+			runtime.Gosched()
+		}
+		for i := 0; i < 100_000 && m.out.Len() > 0; i++ { // until the producer waits for the lock
+			runtime.Gosched()
+		}
+		lost := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Drop})
+		m.end("test")
+		m.rejoin()
+		m.group.mu.Unlock()
+
+		b.ProduceNumbered("t", 4, 0, 1)
+		for range 300 {
+			time.Sleep(100 * time.Millisecond)
+			require.False(t, m.leaseValid())
+		}
+		require.Zero(t, k.count())
+		for _, e := range events.of(Trouble) {
+			assert.NotContains(t, e.Text, "not read back")
+		}
+		lost.Remove()
+		time.Sleep(40 * time.Second)
+		assert.Equal(t, 4, k.count())
+	})
+}
+
+// Flush relies on collected to know that the member has its offsets. In a large group, the regular checks leave
+// out those of ExactlyOnce.
+func TestCollectedAdvancesOnlyWithTheOffsetsOfExactlyOnce(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 1)
+		m := b.marshaler("a", WithLease(LeaseTTL, 0))
+		for id := range byte(200) {
+			bystander := b.NewFakeMember(id + 1)
+			bystander.TTL = lease.MaxTTL
+			bystander.Join(fmt.Sprint("bystander", id))
+		}
+		c := b.consumer(m, ConsumerOptions{ExactlyOnce: true, CommitInterval: 100 * time.Millisecond}, "t")
+		go func() { _ = c.Run(t.Context(), func(context.Context, *Message) error { return nil }, RunOptions{}) }()
+		eventually(t, "the offset", func() bool { at, _ := c.Position("t", 0); return at == 1 })
+		require.True(t, c.transactions.Crowded())
+
+		m.group.mu.Lock()
+		round := m.collecting
+		m.group.mu.Unlock()
+		eventually(t, "a later collection", func() bool {
+			m.group.mu.Lock()
+			defer m.group.mu.Unlock()
+			if m.collected <= round {
+				return false
+			}
+			key := lease.Key{Topic: "t"}
+			assert.True(t, m.member.Unconfirmed(key) || m.recorded(key).Next == 1)
+			return true
+		})
 	})
 }

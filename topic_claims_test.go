@@ -82,7 +82,7 @@ func TestTopicClaimsTracksOwnedTopics(t *testing.T) {
 }
 
 func TestTopicClaimsReplacesAnUnreadMapWithTheLatest(t *testing.T) {
-	tc := newTopicClaims()
+	tc, valid := newTopicClaims(), func() bool { return true }
 	tc.set(map[string]bool{})
 	select {
 	case <-tc.channel:
@@ -94,7 +94,23 @@ func TestTopicClaimsReplacesAnUnreadMapWithTheLatest(t *testing.T) {
 	got := <-tc.channel
 	assert.Equal(t, map[string]bool{"t": true, "u": true}, got)
 	got["mine"] = true
-	assert.NotContains(t, tc.get(), "mine", "the application must get its own copy")
-	tc.get()["mine"] = true
-	assert.NotContains(t, tc.get(), "mine")
+	assert.NotContains(t, tc.get(valid), "mine", "the application must get its own copy")
+	tc.get(valid)["mine"] = true
+	assert.NotContains(t, tc.get(valid), "mine")
+}
+
+// After a freeze, the application can run before any of Marshal's goroutines.
+func TestGetCurrentTopicClaimsChecksTheLeaseAtTheCall(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m := b.marshaler("a", shortLease)
+		c := b.consumer(m, ConsumerOptions{ClaimEntireTopic: true}, "t")
+		waitForTopicClaims(t, c, "t")
+		m.group.mu.Lock()
+		m.cluster.clock.WallOffset.Add(int64(testTTL))
+		listed, err := c.GetCurrentTopicClaims()
+		m.group.mu.Unlock()
+		require.NoError(t, err)
+		assert.Empty(t, listed)
+	})
 }

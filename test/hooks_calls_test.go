@@ -2,6 +2,7 @@ package test
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -161,5 +162,43 @@ func TestHooksRunBeforeAndAfterTheBatchesOfTheirClaim(t *testing.T) {
 		save.result <- nil
 		assert.NoError(t, awaitValue(t, done, "RunBatch"))
 		assert.Empty(t, script.calls)
+	})
+}
+
+func TestCloseShortensTheDrainOfAHandoverThatIsUnderWay(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnvWith(t, testutil.WithTopic("t", 2))
+		b.ProduceNumbered("t", 2, 0, 1)
+		var revoked, lost atomic.Int32
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{DrainTimeout: 35 * time.Second, Hooks: &marshal.ClaimHooks{
+			OnRevoked: func(context.Context, *marshal.Claim) error { revoked.Add(1); return nil },
+			OnLost:    func(*marshal.Claim) { lost.Add(1) },
+		}}, "t")
+		events := listen(t, c)
+		fetchUncommitted(t, c, 2)
+		b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t")
+		events.wait(t, marshal.ClaimDraining)
+		require.NoError(t, m.Close(within(t, 10*time.Second)))
+		assert.Equal(t, []int32{2, 0}, []int32{revoked.Load(), lost.Load()})
+	})
+}
+
+func TestReleaseFromOnAssignedOutlastsAHandoverThatIsCalledOff(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnvWith(t, testutil.WithTopic("t", 2))
+		script, o := scriptHooks(t, endlessDrain)
+		c := b.consumer(b.marshaler("a"), o, "t")
+		events := listen(t, c)
+		loads := []*hookCall{script.expect("OnAssigned"), script.expect("OnAssigned")}
+		other := b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t")
+		moving := events.wait(t, marshal.ClaimDraining).Partition
+		load := loads[slices.IndexFunc(loads, func(call *hookCall) bool { return call.Partition == moving })]
+		require.NoError(t, load.callInHook(t, func() error { return load.Release(load.ctx, -1) }))
+		other.Marshaler().Terminate()
+		events.wait(t, marshal.ClaimResumed)
+		load.result <- nil
+		script.pass("OnRevoked")
+		assert.Equal(t, moving, events.wait(t, marshal.ClaimReleased).Partition)
 	})
 }

@@ -2,6 +2,8 @@ package test
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"net"
 	"strings"
 	"sync"
@@ -283,4 +285,71 @@ func TestSuspensionNamesTheMissingReplicas(t *testing.T) {
 		assert.True(t, seen.Has("warning", "fewer replicas in sync than min.insync.replicas"))
 		assert.False(t, seen.Has("warning", "longer lease"))
 	})
+}
+
+// lackOffsetsTopic makes the cluster behave as Kafka does while it cannot create __consumer_offsets.
+func (b *testEnv) lackOffsetsTopic() *kfake.FaultHandle {
+	return b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.FindCoordinator}, Err: kerr.CoordinatorNotAvailable, Count: -1})
+}
+
+func (b *testEnv) coordinationReplicas() int {
+	topics, err := b.Client().Topics(within(b.t, patience), marshal.MarshalTopic)
+	require.NoError(b.t, err)
+	return topics[marshal.MarshalTopic].Partitions[0].Replicas
+}
+
+func TestCoordinationTopicWaitsForTheBrokersOfANewCluster(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnvWith(t, testutil.WithBrokers(3))
+		require.NoError(t, errors.Join(b.StopBroker(0), b.StopBroker(1)))
+		incomplete := b.lackOffsetsTopic()
+		defer time.AfterFunc(5*time.Second, func() { assert.NoError(t, b.StartBroker(0)) }).Stop()
+		defer time.AfterFunc(20*time.Second, func() {
+			assert.NoError(t, b.StartBroker(1))
+			incomplete.Remove()
+		}).Stop()
+		logger, logs := testenv.CaptureLogs(t)
+		b.marshaler("a", marshal.WithLogger(logger))
+		assert.Equal(t, 3, b.coordinationReplicas())
+		assert.True(t, logs.Has("warning", "some brokers are not up yet"))
+	})
+}
+
+func TestCoordinationTopicGetsTheBrokersThatStartDuringTheCheck(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnvWith(t, testutil.WithBrokers(3))
+		require.NoError(t, errors.Join(b.StopBroker(0), b.StopBroker(1)))
+		b.Faults().Add(testutil.Fault{Keys: []kmsg.Key{kmsg.FindCoordinator}, Do: testutil.DelayRequests, Delay: time.Second, Count: 1})
+		defer time.AfterFunc(500*time.Millisecond, func() { assert.NoError(t, errors.Join(b.StartBroker(0), b.StartBroker(1))) }).Stop()
+		b.marshaler("a")
+		assert.Equal(t, 3, b.coordinationReplicas())
+	})
+}
+
+func TestDialNamesBothCausesOfAnIncompleteCluster(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.lackOffsetsTopic()
+		_, err := b.dial("a", testGroup, 0)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		assert.ErrorContains(t, err, "some brokers are not up yet, or offsets.topic.replication.factor")
+		assert.Nil(t, b.Kfake().TopicInfo(marshal.MarshalTopic))
+	})
+}
+
+func TestCoordinationTopicIsCreatedAtOnceOnASmallCluster(t *testing.T) {
+	for brokers := 1; brokers <= 2; brokers++ {
+		for name, refusal := range map[string]*kerr.Error{"with a coordinator": nil, "without an ACL": kerr.GroupAuthorizationFailed} {
+			simulateSubtest(t, fmt.Sprint(brokers, " ", name), func(t *testing.T) {
+				b := newEnvWith(t, testutil.WithBrokers(brokers))
+				if refusal != nil {
+					b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.FindCoordinator}, Err: refusal, Count: -1})
+				}
+				c, err := marshal.DialContext(within(t, time.Second), "a", b.Addrs(), b.network(), marshal.WithLogger(testutil.Logger(t)))
+				require.NoError(t, err)
+				c.Terminate()
+				assert.Equal(t, brokers, b.coordinationReplicas())
+			})
+		}
+	}
 }

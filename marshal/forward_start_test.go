@@ -112,10 +112,12 @@ func TestForwardLogsItsSettingsAndWarnings(t *testing.T) {
 func TestForwardChoosesTheIsolationLevel(t *testing.T) {
 	const once = "-exactly-once -output-topic out "
 	config := "-config " + tempFile(t, "isolation.level=read_committed\n") + " "
+	off := "-config " + tempFile(t, "isolation.level=read_uncommitted\n") + " "
 	silent := "-config " + tempFile(t, "client.id=a\n") + " "
 	for args, committed := range map[string]bool{
 		"": true, "-read-committed": true, "-read-committed=false": false, once: true, silent: true,
 		config: true, config + "-read-committed=false": false,
+		off: false, off + "-read-committed": true, off + once: true,
 	} {
 		s, tool, err := parseForwardWith(forwardFlags + args)
 		require.NoError(t, err, args)

@@ -82,9 +82,6 @@ type steeredCall struct {
 	probe     bool
 	inherited bool
 	mayStart  func() bool
-	owner     interface {
-		Trouble(offset int64, err error, text string)
-	}
 }
 
 type steeredCallKey struct{}
@@ -107,13 +104,6 @@ func IsProbe(ctx context.Context) bool {
 func StillAdmitted(ctx context.Context) bool {
 	c, ok := ctx.Value(steeredCallKey{}).(steeredCall)
 	return !ok || c.mayStart()
-}
-
-// Warn logs a text about the message of a steered handler's context. It does nothing for any other context.
-func Warn(ctx context.Context, offset int64, text string) {
-	if c, ok := ctx.Value(steeredCallKey{}).(steeredCall); ok {
-		c.owner.Trouble(offset, nil, text)
-	}
 }
 
 // steering is a Runner's state for a Steerer.
@@ -186,7 +176,7 @@ func (s *steering[M]) ended(c *call[M]) {
 func (r *Runner[M]) steeredContext(ctx context.Context, j *job[M], probe bool) context.Context {
 	owner := j.source.partition.Owner
 	c := steeredCall{
-		probe: probe, inherited: j.source.partition.Inherited, owner: owner,
+		probe: probe, inherited: j.source.partition.Inherited,
 		mayStart: func() bool { return r.checkLease().valid && owner.Open() && r.stop.Err() == nil },
 	}
 	if j.failure != nil {

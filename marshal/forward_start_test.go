@@ -226,3 +226,36 @@ func TestForwardResumesAfterASeekToTheEndDuringATransaction(t *testing.T) {
 		})
 	}
 }
+
+func TestAbortedRecordSupersedesNoCommittedDeadLetter(t *testing.T) {
+	// Without -read-committed, the aborted record of the key "aborted" becomes a second dead letter.
+	for flag, letters := range map[string]int64{"-read-committed": 1, "-read-committed=false": 2} {
+		t.Run(flag, func(t *testing.T) {
+			simulate(t, func(t *testing.T) {
+				f := newFleet(t, testutil.WithTopic("dlq", 1))
+				_, err := f.Produce("orders", 0, testutil.Message{Key: []byte("a")})
+				require.NoError(t, err)
+				producer := f.transactor()
+				defer producer.Close()
+				require.NoError(t, producer.BeginTransaction())
+				for _, key := range []string{"aborted", "a"} {
+					require.NoError(t, producer.ProduceSync(timeoutContext(t), &kgo.Record{Topic: "orders", Key: []byte(key)}).FirstErr())
+				}
+				require.NoError(t, producer.EndTransaction(timeoutContext(t), kgo.TryAbort))
+				var replayed atomic.Int64
+				f.forward(func(w http.ResponseWriter, r *http.Request) {
+					if offset := r.Header.Get("Marshal-Offset"); r.Header.Get("Marshal-Replay") != "" {
+						replayed.Add(1)
+					} else if offset == "20" || offset == "21" {
+						w.WriteHeader(http.StatusUnprocessableEntity)
+					}
+				}, flag, "-dead-letter-topic", "dlq")
+				time.Sleep(5 * time.Second)
+				require.Equal(t, letters, f.endOffset("dlq"))
+				code, _, errs := f.command("replay", "-group", "orders", "-no-superseded")
+				assert.Zero(t, code, errs)
+				assert.Equal(t, letters, replayed.Load())
+			})
+		})
+	}
+}

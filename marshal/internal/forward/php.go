@@ -73,15 +73,17 @@ func phpErrors(page []byte) iter.Seq[[]byte] {
 }
 
 // isPHPError reports whether the text around the name of an error has one of PHP's forms: HTML, Xdebug's table, or a
-// line of its own. Other programs print such lines too, so a line must name PHP, or PHP's "on line" must follow.
+// line of its own. Other programs print such lines too, so a line must name PHP or an uncaught exception, or PHP's
+// "on line" must follow.
 func isPHPError(before, after []byte, located bool) bool {
 	follows := func(text string) bool { return bytes.HasSuffix(before, []byte(text)) }
 	if follows("<b>") {
 		return bytes.HasPrefix(after, []byte("</b>:"))
 	}
 	before, named := bytes.CutSuffix(before, []byte("PHP "))
+	uncaught := bytes.HasPrefix(after, []byte(": Uncaught "))
 	startsLine := len(before) == 0 || follows("\n")
-	return bytes.HasPrefix(after, []byte(": ")) && (startsLine && (named || located) || follows("( ! )</span> "))
+	return bytes.HasPrefix(after, []byte(": ")) && (startsLine && (named || uncaught || located) || follows("( ! )</span> "))
 }
 
 // notPlain matches the escapes of JSON and HTML, and all but ASCII letters and digits.

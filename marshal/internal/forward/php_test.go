@@ -42,6 +42,7 @@ func TestPageWithPHPFatalErrorIsAFailedAttemptUnlessItIsQuoted(t *testing.T) {
 		"a warning":              {page: "<br />\n<b>Warning</b>:  Undefined variable $x in <b>/srv/a.php</b> on line <b>1</b><br />\n", want: "commit"},
 		"a deprecation":          {page: "\nDeprecated: f() is old in /srv/a.php on line 1\n\nNotice: x in /srv/a.php on line 2\nok", want: "commit"},
 		"another program's":      {page: "3 rows imported\nParse error: row 4 has no date\n", want: "commit"},
+		"without its line":       {page: "Fatal error: Uncaught Exception: no database", want: "attempt"},
 		"text in JSON":           {page: asJSON(phpText), want: "commit"},
 		"HTML in JSON":           {page: fmt.Sprintf(`{"page": %q, "debug": %q}`, phpHTML, xdebug), want: "commit"},
 		"an echo":                {value: phpHTML + phpText, page: phpHTML + phpText, want: "commit"},

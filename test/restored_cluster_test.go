@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -24,8 +26,9 @@ import (
 // worker emits each message of t to "out", or makes it a dead letter in "dead" if its key is "bad".
 type restoreEnv struct {
 	*testEnv
-	dir    string
-	worker *runWorker
+	dir     string
+	worker  *runWorker
+	dropped atomic.Int64 // batches with a reused producer ID
 
 	mu        sync.Mutex
 	producers map[int64]bool // the producer IDs of all writes to "out" and "dead"
@@ -80,6 +83,7 @@ func (e *restoreEnv) dropDuplicate(req *kmsg.ProduceRequest) kmsg.Response {
 	if !e.reused[batch.ProducerID] {
 		return nil
 	}
+	e.dropped.Add(1)
 	resp := req.ResponseKind().(*kmsg.ProduceResponse)
 	resp.Topics = []kmsg.ProduceResponseTopic{{
 		Topic: topic.Topic, Partitions: []kmsg.ProduceResponseTopicPartition{kmsg.NewProduceResponseTopicPartition()},
@@ -112,11 +116,29 @@ func (e *restoreEnv) written() [2]int64 {
 	return [2]int64{testenv.EndOffset(e.t, e.Cluster, "out"), testenv.EndOffset(e.t, e.Cluster, "dead")}
 }
 
+// eachOutage runs a test for a quick and a slow return of the broker. stop stops the broker for that long.
+func eachOutage(t *testing.T, test func(t *testing.T, e *restoreEnv, stop func())) {
+	for _, how := range []string{"shutdown", "power cut"} {
+		for _, outage := range []time.Duration{0, time.Second, 2 * marshal.LeaseTTL} {
+			simulateSubtest(t, fmt.Sprint(how, " for ", outage), func(t *testing.T) {
+				e := newRestoreEnv(t)
+				test(t, e, func() {
+					if how == "power cut" {
+						memnet.Of(t).HideCloses()
+					}
+					e.Close()
+					time.Sleep(outage)
+				})
+			})
+		}
+	}
+}
+
 func TestNoOutputIsDroppedAfterKafkaIsErasedOrRestored(t *testing.T) {
 	for _, how := range []string{"erased", "restored"} {
-		for _, outage := range []time.Duration{0, time.Second, 2 * marshal.LeaseTTL} {
-			simulateSubtest(t, fmt.Sprint(how, " in ", outage), func(t *testing.T) {
-				e, data := newRestoreEnv(t), t.TempDir()
+		t.Run(how, func(t *testing.T) {
+			eachOutage(t, func(t *testing.T, e *restoreEnv, stop func()) {
+				data := t.TempDir()
 				if how == "restored" {
 					e.Close()
 					require.NoError(t, os.CopyFS(data, os.DirFS(e.dir)))
@@ -126,13 +148,15 @@ func TestNoOutputIsDroppedAfterKafkaIsErasedOrRestored(t *testing.T) {
 				e.WaitCommitted("t", 0, 2)
 				time.Sleep(marshal.HeartbeatInterval)
 
-				e.Close()
-				time.Sleep(outage)
+				stop()
 				e.reuseProducerIDs()
 				e.start(t, data)
 				defer e.worker.stop()
 				if how == "erased" {
 					e.createTopics()
+				} else { // other groups make the log longer than it was, so that its end reveals nothing
+					_, err := e.Produce(marshal.MarshalTopic, lease.ShardOf(testGroup), make([]testutil.Message, 100)...)
+					require.NoError(t, err)
 				}
 				e.produceKeys(1, "good", "bad")
 				e.hideCoordination(2 * time.Second)
@@ -140,33 +164,50 @@ func TestNoOutputIsDroppedAfterKafkaIsErasedOrRestored(t *testing.T) {
 				e.WaitCommitted("t", 1, 2)
 				assert.Equal(t, [2]int64{1, 1}, e.written())
 			})
-		}
+		})
 	}
+}
+
+// A broker may also store such a batch, and then drop one of the producer that now has the ID.
+func TestBatchInDoubtIsNotRepeatedToAnErasedCluster(t *testing.T) {
+	eachOutage(t, func(t *testing.T, e *restoreEnv, stop func()) {
+		e.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.LoseAnswers})
+		e.produceKeys(0, "good", "bad")
+		eventually(t, "both writes", func() bool { return e.written() == [2]int64{1, 1} })
+
+		stop()
+		e.reuseProducerIDs()
+		e.start(t, t.TempDir())
+		defer e.worker.stop()
+		e.createTopics()
+		e.produceKeys(1, "good", "bad")
+		e.hideCoordination(2 * time.Second)
+		time.Sleep(2 * marshal.LeaseTTL)
+		e.WaitCommitted("t", 1, 2)
+		assert.Equal(t, [2]int64{1, 1}, e.written())
+		assert.Zero(t, e.dropped.Load())
+	})
 }
 
 // The responses to an output and a dead letter are lost, and the broker then restarts with all its data.
 func TestOutageKeepsTheProducerIDsOfBatchesInDoubt(t *testing.T) {
-	for _, outage := range []time.Duration{0, time.Second, 2 * marshal.LeaseTTL} {
-		simulateSubtest(t, outage.String(), func(t *testing.T) {
-			e := newRestoreEnv(t)
-			e.produceKeys(0, "good", "bad")
-			e.WaitCommitted("t", 0, 2)
-			before := e.producerCount()
-			e.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.LoseAnswers})
-			e.produceKeys(0, "good", "bad")
-			eventually(t, "both writes", func() bool { return e.written() == [2]int64{2, 2} })
+	eachOutage(t, func(t *testing.T, e *restoreEnv, stop func()) {
+		e.produceKeys(0, "good", "bad")
+		e.WaitCommitted("t", 0, 2)
+		before := e.producerCount()
+		e.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.LoseAnswers})
+		e.produceKeys(0, "good", "bad")
+		eventually(t, "both writes", func() bool { return e.written() == [2]int64{2, 2} })
 
-			e.Close()
-			time.Sleep(outage)
-			e.start(t, e.dir)
-			defer e.worker.stop()
-			e.hideCoordination(2 * time.Second)
-			e.produceKeys(0, "good", "bad")
-			e.WaitCommitted("t", 0, 6)
-			assert.Equal(t, [2]int64{3, 3}, e.written())
-			assert.Equal(t, before, e.producerCount())
-		})
-	}
+		stop()
+		e.start(t, e.dir)
+		defer e.worker.stop()
+		e.hideCoordination(2 * time.Second)
+		e.produceKeys(0, "good", "bad")
+		e.WaitCommitted("t", 0, 6)
+		assert.Equal(t, [2]int64{3, 3}, e.written())
+		assert.Equal(t, before, e.producerCount())
+	})
 }
 
 // A broker that has kept its connections cannot have been restored.

@@ -120,7 +120,7 @@ func (f *FetchConn) switchTo(n *conn) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.conn.close()
-	f.conn = n
+	f.conn, f.switched = n, true
 	if f.closed {
 		n.close()
 	}

@@ -20,8 +20,8 @@ import (
 type History interface {
 	// Losses returns how often the group has lost its history.
 	Losses() int64
-	// UnverifiedSince returns the zero time, unless the reader has lost touch with its broker and has not found
-	// its last record again. It then returns the time of the last read that succeeded.
+	// UnverifiedSince returns the zero time while the reader is in touch with its broker. After a failure or a
+	// silence, and until it has found its last record again, it returns the time of the last read that succeeded.
 	UnverifiedSince() time.Time
 }
 
@@ -34,13 +34,18 @@ func (w *Writer) Following(h History) *Writer {
 	return w
 }
 
+// losses returns History.Losses, or 0 if there is no History.
+func (s *sender) losses() int64 {
+	if s.history == nil {
+		return 0
+	}
+	return s.history.Losses()
+}
+
 // retireLostID restarts seq if the history has been lost since it got its producer ID. The claims are then lost
 // too, so no batch in doubt is still wanted.
 func (s *sender) retireLostID(seq *sequence) {
-	if s.history == nil {
-		return
-	}
-	losses := s.history.Losses()
+	losses := s.losses()
 	if seq.losses == losses {
 		return
 	}
@@ -53,23 +58,46 @@ func (s *sender) retireLostID(seq *sequence) {
 	}
 }
 
-// verifiedConnection returns n, or another connection to its broker if n may lead to a restored one. If there
-// is none, it pauses and returns ErrWithheld. The lease limits that wait, because no heartbeat is read either.
-func (s *sender) verifiedConnection(ctx context.Context, n *conn) (*conn, error) {
+// verified reports whether n is known to lead to the cluster that gave out the producer IDs of r.
+func (s *sender) verified(r *produceRequest, n *conn) bool {
 	if s.history == nil {
-		return n, nil
+		return true
 	}
-	since := s.history.UnverifiedSince()
-	if since.IsZero() || n.openedAt.Before(since) {
+	since := s.history.UnverifiedSince() // first, because the reader counts a loss before it reads the new log
+	return (since.IsZero() || n.openedAt.Before(since)) && s.losses() == r.losses
+}
+
+// verifiedConnection returns n if it is verified, or else another connection to its broker that is. If there
+// is none, it pauses and returns ErrWithheld. The lease limits that wait, because no heartbeat is read either.
+func (s *sender) verifiedConnection(ctx context.Context, r *produceRequest, n *conn) (*conn, error) {
+	if s.verified(r, n) {
 		return n, nil
 	}
 	p := n.pool
 	p.release(n)
-	if older := p.tryAcquire(ctx, need{openedBefore: since}); older != nil {
-		return older, nil
+	if older := p.tryAcquire(ctx, need{openedBefore: s.history.UnverifiedSince()}); older != nil {
+		if s.verified(r, older) {
+			return older, nil
+		}
+		p.release(older)
 	}
 	if err := sleep(ctx, recheckHistory); err != nil {
 		return nil, refused{err}
 	}
 	return nil, ErrWithheld
+}
+
+// acquireVerified acquires a connection on which to repeat r, and waits until it is verified.
+func (s *sender) acquireVerified(ctx context.Context, r *produceRequest, want need) (*conn, error) {
+	n, err := s.client.pool(r.addr).acquire(ctx, want)
+	if err != nil {
+		return nil, err
+	}
+	for !s.verified(r, n) {
+		if err := sleep(ctx, recheckHistory); err != nil {
+			n.pool.release(n)
+			return nil, err
+		}
+	}
+	return n, nil
 }

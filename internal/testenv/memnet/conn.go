@@ -18,6 +18,7 @@ type stream struct {
 	changed                    sync.Cond
 	data                       bytes.Buffer
 	readerClosed, writerClosed bool
+	closeHidden                bool // the reader does not see that the writer has closed
 	deadline                   time.Time
 }
 
@@ -55,7 +56,7 @@ func (c *memoryConn) Read(b []byte) (int, error) {
 				s.data = bytes.Buffer{}
 			}
 			return n, err
-		case s.writerClosed:
+		case s.writerClosed && !s.closeHidden:
 			return 0, io.EOF
 		case s.deadline.IsZero():
 			s.changed.Wait()

@@ -141,6 +141,15 @@ func (n *Network) Cut() {
 	}
 }
 
+// HideCloses makes the connections so far fall silent when their server closes them, as after a power cut.
+func (n *Network) HideCloses() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, c := range n.conns {
+		c.in.update(func() { c.in.closeHidden = true })
+	}
+}
+
 // Dials returns the number of connections that were ever opened.
 func (n *Network) Dials() int {
 	n.mu.Lock()

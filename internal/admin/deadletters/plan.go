@@ -127,38 +127,15 @@ func (p *Plan) Compare(ctx context.Context, client *kafka.Client, readCommitted 
 }
 
 // comparePartition compares the entries of one source partition, whose span is not measured yet.
-//
-// An aborted record supersedes no committed one, whatever the span's isolation level. The group may never
-// have received it: a forwarder reads committed records, although the commands beside it do not.
 func (p *Plan) comparePartition(ctx context.Context, client *kafka.Client, span reader.Span, entries []*entry) error {
-	measured := []reader.Span{span, span}
-	measured[0].ReadCommitted = true
+	measured := []reader.Span{span}
 	if err := reader.Measure(ctx, client, measured); err != nil {
 		return err
 	}
-	stable, all, unstable := measured[0], measured[1], measured[1]
-	unstable.From = max(all.From, stable.To)
-	if err := p.scan(ctx, client, entries, stable, unstable); err != nil || span.ReadCommitted {
-		return err
-	}
-	// The messages that are still missing may be aborted ones, which a group that reads those can replay.
-	missing := slices.DeleteFunc(slices.Clone(entries), func(e *entry) bool { return e.outcome != extension.ReplayGone || e.Offset < all.From })
-	if len(missing) == 0 {
-		return nil
-	}
-	return p.scan(ctx, client, missing, all)
-}
-
-// scan compares entries with consecutive spans of their partition.
-func (p *Plan) scan(ctx context.Context, client *kafka.Client, entries []*entry, spans ...reader.Span) error {
+	span = measured[0]
+	span.From = max(span.From, entries[0].Offset)
 	c := comparison{key: entries[0].Key, waiting: p.waiting, ahead: entries, latest: map[uint64][]*entry{}}
-	for _, span := range spans {
-		span.From = max(span.From, entries[0].Offset)
-		if err := reader.Scan(ctx, client, span, c.visit); err != nil {
-			return err
-		}
-	}
-	return nil
+	return reader.Scan(ctx, client, span, c.visit)
 }
 
 // comparison follows one source partition.

@@ -28,7 +28,7 @@ func phpFailure(code int) result {
 // quote such an error, so one does not count if m has it too, or if the page is JSON, which PHP's own would break.
 func hasPHPError(page []byte, m *marshal.Message) bool {
 	var sent *suffixarray.Index // a batch of log lines can have thousands of errors to look up
-	for line := range phpErrors(page) {
+	for text := range phpErrors(page) {
 		if sent == nil {
 			if json.Valid(page) {
 				return false
@@ -39,23 +39,22 @@ func hasPHPError(page []byte, m *marshal.Message) bool {
 			}
 			sent = suffixarray.New(plainText(bytes.Join(parts, nil)))
 		}
-		if sent.Lookup(plainText(line), 1) == nil {
+		if sent.Lookup(plainText(text), 1) == nil {
 			return true
 		}
 	}
 	return false
 }
 
-// phpErrorLine matches the first line of an error, up to its line number.
-var phpErrorLine = regexp.MustCompile(`^(?:.*? on line (?:<[bi]>)?\d+|.*)`)
+// phpErrorText matches an error up to its line number.
+var phpErrorText = regexp.MustCompile(`(?s)^(?:.*? on line (?:<[bi]>)?\d+|.*)`)
 
-// maxPHPErrorLine keeps the search of a page linear, even if the page is one line with many errors.
-const maxPHPErrorLine = 500
+// maxPHPErrorText keeps the search of a page linear, even if it has many errors.
+const maxPHPErrorText = 500
 
-// phpErrors yields the first line of each error in a page that is of a kind that ends a PHP script.
+// phpErrors yields the start of each error in a page that is of a kind that ends a PHP script.
 func phpErrors(page []byte) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
-		lastLocation := bytes.LastIndex(page, []byte(" on line "))
 		for _, name := range []string{"Fatal error", "Parse error"} {
 			for from := 0; ; {
 				i := bytes.Index(page[from:], []byte(name))
@@ -64,7 +63,8 @@ func phpErrors(page []byte) iter.Seq[[]byte] {
 				}
 				at := from + i
 				from = at + len(name)
-				if isPHPError(page[:at], page[from:], at < lastLocation) && !yield(phpErrorLine.Find(page[at:min(at+maxPHPErrorLine, len(page))])) {
+				text := page[at:min(at+maxPHPErrorText, len(page))]
+				if isPHPError(page[:at], name, text[len(name):]) && !yield(phpErrorText.Find(text)) {
 					return
 				}
 			}
@@ -72,22 +72,28 @@ func phpErrors(page []byte) iter.Seq[[]byte] {
 	}
 }
 
+// phpLocation matches a line that ends as PHP's errors do.
+var phpLocation = regexp.MustCompile(`^.* in .+ on line \d`)
+
 // isPHPError reports whether the text around the name of an error has one of PHP's forms: HTML, Xdebug's table, or a
-// line of its own. Other programs print such lines too, so a line must name PHP or an uncaught exception, or PHP's
-// "on line" must follow.
-func isPHPError(before, after []byte, located bool) bool {
+// line of its own. A healthy importer may print "Parse error" for a row, so that line must name PHP or a script.
+func isPHPError(before []byte, name string, after []byte) bool {
 	follows := func(text string) bool { return bytes.HasSuffix(before, []byte(text)) }
-	if follows("<b>") {
+	switch {
+	case follows("<b>"):
 		return bytes.HasPrefix(after, []byte("</b>:"))
+	case !bytes.HasPrefix(after, []byte(": ")):
+		return false
+	case follows("( ! )</span> "):
+		return true
 	}
 	before, named := bytes.CutSuffix(before, []byte("PHP "))
-	uncaught := bytes.HasPrefix(after, []byte(": Uncaught "))
 	startsLine := len(before) == 0 || follows("\n")
-	return bytes.HasPrefix(after, []byte(": ")) && (startsLine && (named || uncaught || located) || follows("( ! )</span> "))
+	return startsLine && (named || name == "Fatal error" || phpLocation.Match(after))
 }
 
 // notPlain matches the escapes of JSON and HTML, and all but ASCII letters and digits.
-var notPlain = regexp.MustCompile(`\\+u[[:xdigit:]]{4}|&#?[[:alnum:]]+;|[^[:alnum:]]`)
+var notPlain = regexp.MustCompile(`\\+(?:u[[:xdigit:]]{4}|[nrt])|&#?[[:alnum:]]+;|[^[:alnum:]]`)
 
 // plainText returns what remains the same of a text if a service escapes or unescapes it.
 func plainText(text []byte) []byte { return notPlain.ReplaceAll(text, nil) }

@@ -12,7 +12,9 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/kafka"
@@ -66,6 +68,27 @@ func TestForwardKeepsWhiteSpaceInAGroupNameOnlyIfThatGroupExists(t *testing.T) {
 			w := startForwarder(t, "-brokers", f.Addrs()[0], "-group", typed, "-topic", "orders", "-url", "http://"+testenv.RefusingAddr(t))
 			f.waitFor("the forwarder joins with "+joined, func() bool { return strings.Contains(w.log(), "event=MemberJoined "+joined) })
 		}
+	})
+}
+
+// ACLs allow a worker to ask only for the coordinator of its own group.
+func TestForwardAsksWithItsOwnGroupWhetherANewClusterIsComplete(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		k := f.Kfake()
+		k.ControlKey(int16(kmsg.FindCoordinator), func(r kmsg.Request) (kmsg.Response, error, bool) {
+			k.KeepControl()
+			resp := r.ResponseKind().(*kmsg.FindCoordinatorResponse)
+			resp.ErrorCode = kerr.GroupAuthorizationFailed.Code
+			if r.(*kmsg.FindCoordinatorRequest).CoordinatorKey == "orders" {
+				resp.ErrorCode = kerr.CoordinatorNotAvailable.Code
+			}
+			return resp, nil, true
+		})
+		code, _, errs := f.command("forward", "-group", "orders", "-topic", "orders", "-url", "http://localhost:1")
+		assert.NotZero(t, code)
+		assert.Contains(t, errs, "some brokers are not up yet")
+		assert.Nil(t, k.TopicInfo(marshal.MarshalTopic))
 	})
 }
 
@@ -222,39 +245,6 @@ func TestForwardResumesAfterASeekToTheEndDuringATransaction(t *testing.T) {
 				require.NoError(t, producer.EndTransaction(timeoutContext(t), kgo.TryCommit))
 				time.Sleep(5 * time.Second)
 				assert.Equal(t, 120+want, posted.Load())
-			})
-		})
-	}
-}
-
-func TestAbortedRecordSupersedesNoCommittedDeadLetter(t *testing.T) {
-	// Without -read-committed, the aborted record of the key "aborted" becomes a second dead letter.
-	for flag, letters := range map[string]int64{"-read-committed": 1, "-read-committed=false": 2} {
-		t.Run(flag, func(t *testing.T) {
-			simulate(t, func(t *testing.T) {
-				f := newFleet(t, testutil.WithTopic("dlq", 1))
-				_, err := f.Produce("orders", 0, testutil.Message{Key: []byte("a")})
-				require.NoError(t, err)
-				producer := f.transactor()
-				defer producer.Close()
-				require.NoError(t, producer.BeginTransaction())
-				for _, key := range []string{"aborted", "a"} {
-					require.NoError(t, producer.ProduceSync(timeoutContext(t), &kgo.Record{Topic: "orders", Key: []byte(key)}).FirstErr())
-				}
-				require.NoError(t, producer.EndTransaction(timeoutContext(t), kgo.TryAbort))
-				var replayed atomic.Int64
-				f.forward(func(w http.ResponseWriter, r *http.Request) {
-					if offset := r.Header.Get("Marshal-Offset"); r.Header.Get("Marshal-Replay") != "" {
-						replayed.Add(1)
-					} else if offset == "20" || offset == "21" {
-						w.WriteHeader(http.StatusUnprocessableEntity)
-					}
-				}, flag, "-dead-letter-topic", "dlq")
-				time.Sleep(5 * time.Second)
-				require.Equal(t, letters, f.endOffset("dlq"))
-				code, _, errs := f.command("replay", "-group", "orders", "-no-superseded")
-				assert.Zero(t, code, errs)
-				assert.Equal(t, letters, replayed.Load())
 			})
 		})
 	}

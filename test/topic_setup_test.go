@@ -287,8 +287,8 @@ func TestSuspensionNamesTheMissingReplicas(t *testing.T) {
 	})
 }
 
-// lackOffsetsTopic makes the cluster behave as Kafka does while it cannot create __consumer_offsets.
-func (b *testEnv) lackOffsetsTopic() *kfake.FaultHandle {
+// lackCoordinator makes the cluster behave as Kafka does while it cannot create __consumer_offsets.
+func (b *testEnv) lackCoordinator() *kfake.FaultHandle {
 	return b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.FindCoordinator}, Err: kerr.CoordinatorNotAvailable, Count: -1})
 }
 
@@ -302,7 +302,7 @@ func TestCoordinationTopicWaitsForTheBrokersOfANewCluster(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnvWith(t, testutil.WithBrokers(3))
 		require.NoError(t, errors.Join(b.StopBroker(0), b.StopBroker(1)))
-		incomplete := b.lackOffsetsTopic()
+		incomplete := b.lackCoordinator()
 		defer time.AfterFunc(5*time.Second, func() { assert.NoError(t, b.StartBroker(0)) }).Stop()
 		defer time.AfterFunc(20*time.Second, func() {
 			assert.NoError(t, b.StartBroker(1))
@@ -329,11 +329,20 @@ func TestCoordinationTopicGetsTheBrokersThatStartDuringTheCheck(t *testing.T) {
 func TestDialNamesBothCausesOfAnIncompleteCluster(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)
-		b.lackOffsetsTopic()
+		b.lackCoordinator()
 		_, err := b.dial("a", testGroup, 0)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		assert.ErrorContains(t, err, "some brokers are not up yet, or offsets.topic.replication.factor")
 		assert.Nil(t, b.Kfake().TopicInfo(marshal.MarshalTopic))
+	})
+}
+
+func TestCoordinationTopicIsCreatedWhileACoordinatorOfACompleteClusterIsDown(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "__consumer_offsets")
+		b.lackCoordinator()
+		b.marshaler("a")
+		assert.Equal(t, 1, b.coordinationReplicas())
 	})
 }
 

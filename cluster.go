@@ -1,6 +1,7 @@
 package marshal
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -51,15 +52,11 @@ type KafkaCluster struct {
 // Dial is like [DialContext] with a timeout of 30 s, or the sarama configuration's Net.DialTimeout
 // if that is longer. With [WithAllGroups], the timeout does not end a search for groups that advances.
 func Dial(name string, brokers []string, options ...Option) (*KafkaCluster, error) {
-	return dialWithTimeout(context.Background(), name, brokers, options)
-}
-
-func dialWithTimeout(ctx context.Context, name string, brokers []string, options []Option) (*KafkaCluster, error) {
 	set, err := newSettings(options)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := coordlog.WithIdleLimit(ctx, set.dialTimeout)
+	ctx, cancel := coordlog.WithIdleLimit(context.Background(), set.dialTimeout)
 	defer cancel()
 	return DialContext(ctx, name, brokers, options...)
 }
@@ -104,7 +101,7 @@ func DialContext(ctx context.Context, name string, brokers []string, options ...
 	if err != nil {
 		return nil, fmt.Errorf("marshal: %w", err)
 	}
-	set.group = kafka.GroupOf(ctx)
+	set.group = cmp.Or(set.group, kafka.GroupOf(ctx))
 	set.sarama = nil // the client has a copy; printing a cluster must not reveal a password
 	c := &KafkaCluster{
 		name: name, settings: set, clock: clock.New(), client: client,

@@ -47,7 +47,7 @@ func hasPHPError(page []byte, m *marshal.Message) bool {
 }
 
 // phpErrorText matches an error up to its line number.
-var phpErrorText = regexp.MustCompile(`(?s)^(?:.*? on line (?:<[bi]>)?\d+|.*)`)
+var phpErrorText = regexp.MustCompile(`(?s)^(?:.*?(?: on line (?:<[bi]>)?|\.php:)\d+|.*)`)
 
 // maxPHPErrorText keeps the search of a page linear, even if it has many errors.
 const maxPHPErrorText = 500
@@ -92,8 +92,8 @@ func isPHPError(before []byte, name string, after []byte) bool {
 	return startsLine && (named || name == "Fatal error" || phpLocation.Match(after))
 }
 
-// notPlain matches the escapes of JSON and HTML, and all but ASCII letters and digits.
-var notPlain = regexp.MustCompile(`\\+(?:u[[:xdigit:]]{4}|[nrt])|&#?[[:alnum:]]+;|[^[:alnum:]]`)
+// notPlain matches the escapes of JSON and HTML, also an entity that is cut off, and all but ASCII letters and digits.
+var notPlain = regexp.MustCompile(`\\+(?:u[[:xdigit:]]{4}|[nrt])|&#?[[:alnum:]]+(?:;|$)|[^[:alnum:]]`)
 
 // plainText returns what remains the same of a text if a service escapes or unescapes it.
 func plainText(text []byte) []byte { return notPlain.ReplaceAll(text, nil) }

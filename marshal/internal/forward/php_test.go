@@ -16,8 +16,9 @@ import (
 
 func TestPageWithPHPFatalErrorIsAFailedAttemptUnlessItIsQuoted(t *testing.T) {
 	const (
-		logLine = `PHP Fatal error:  Uncaught TypeError: App\Cart->add("café") in /srv/b.php on line 7`
-		xdebug  = "<span style='color: red'>( ! )</span> Fatal error: Uncaught Error"
+		logLine   = `PHP Fatal error:  Uncaught TypeError: App\Cart->add("café") in /srv/b.php on line 7`
+		firstLine = "PHP Fatal error:  Uncaught Exception: db down in /srv/a.php:3"
+		xdebug    = "<span style='color: red'>( ! )</span> Fatal error: Uncaught Error"
 	)
 	asJSON := func(text string) string {
 		encoded, err := json.Marshal(map[string]string{"log": text})
@@ -50,6 +51,8 @@ func TestPageWithPHPFatalErrorIsAFailedAttemptUnlessItIsQuoted(t *testing.T) {
 		"an echo":                 {value: phpHTML + phpText, page: phpHTML + phpText, want: "commit"},
 		"two echoes with a note":  {value: logLine, page: logLine + " (stored)\n" + logLine, want: "commit"},
 		"an echo of a field":      {value: asJSON(logLine + phpHTML), page: "stored:\n" + logLine + phpHTML, want: "commit"},
+		"an echo of a first line": {value: firstLine, page: firstLine + " (stored)", want: "commit"},
+		"a long escaped echo":     {value: "Fatal error: " + strings.Repeat("<", 200), page: "Fatal error: " + strings.Repeat("&lt;", 200), want: "commit"},
 		"an escaped echo":         {value: logLine, page: "<pre>\n" + html.EscapeString(logLine) + "</pre>", want: "commit"},
 	} {
 		t.Run(name, func(t *testing.T) {

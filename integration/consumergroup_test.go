@@ -82,7 +82,8 @@ func TestOffsetResetOnARunningGroupIsOverwritten(t *testing.T) {
 	s := newFixture(t)
 	topic := s.topic("t", 1, nil)
 	s.fill(topic, 1, total)
-	a := s.start(s.worker("a", []string{topic}))
+	// A new owner repeats its commit for two intervals, which would overwrite the reset unseen.
+	a := s.start(s.worker("a", []string{topic}, func(w *workers.Worker) { w.Options.CommitInterval = 10 * time.Millisecond }))
 	s.wait("the commit", func() bool { return s.kafkaOffset(topic, 0) == total })
 
 	kafkaScript(t, "reset-offsets", s.group, "--topic", topic, "--to-offset", "50")

@@ -545,8 +545,8 @@ type ControlledPartition struct {
 // [AllPartitions] it pauses the topic, including partitions that are added later. Messages that
 // were already delivered can still be committed.
 //
-// The pause survives handovers, crashes and a restart of every member. It is lost if no worker runs for
-// as long as the coordination topic's retention. Workers need feature level 4 to obey it.
+// The pause survives handovers, crashes and a restart of every member. It can be lost if no worker runs
+// for more than half of the coordination topic's retention. Workers need feature level 4 to obey it.
 func (a *Admin) Pause(ctx context.Context, group, topic string, partition int32, o ControlOptions) (ControlResult, error) {
 	a.mustBeReal()
 	return a.control(ctx, group, extension.Control{Kind: extension.Pause, Key: lease.Key{Topic: topic, Partition: partition}}, o)

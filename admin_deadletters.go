@@ -203,9 +203,9 @@ func (a *Admin) ReplayMessage(ctx context.Context, group, topic string, partitio
 // [Admin.ReplayMessage] still reaches each message. Discard leaves out the dead letters of an unfinished
 // replay, which their owners deliver in any case, and counts them in ControlResult.Replaying.
 //
-// The coordination topic records the discard. The dead letters show as waiting again if no worker runs
-// for that topic's retention, or if only workers below feature level 5 run. ControlResult.Notes names
-// such workers.
+// The coordination topic records the discard. The dead letters can show as waiting again if no worker
+// runs for more than half of that topic's retention, or if only workers below feature level 5 run.
+// ControlResult.Notes names such workers.
 func (a *Admin) Discard(ctx context.Context, group string, filter DeadLetterFilter, o ControlOptions) (ControlResult, error) {
 	a.mustBeReal()
 	r := ControlResult{By: cmp.Or(o.By, operatorName()), Partitions: []ControlledPartition{}}

@@ -2,6 +2,7 @@ package snippets
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log"
@@ -65,6 +66,32 @@ func readOrders(ctx context.Context, m *marshal.Marshaler, process func(*marshal
 		}
 	}
 	return nil
+}
+
+// fetchOrders processes one message at a time, until ctx ends or process fails.
+func fetchOrders(ctx context.Context, m *marshal.Marshaler, process func(*marshal.Message) error) error {
+	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{CommitInterval: time.Second})
+	if err != nil {
+		return err
+	}
+	defer c.Terminate(true) // writes the last commits, and hands the partitions over
+
+	for {
+		msg, err := c.FetchMessage(ctx)
+		if _, ok := errors.AsType[*marshal.PartitionError](err); ok {
+			log.Print(err) // one partition cannot be read; the others continue
+			continue
+		}
+		if err != nil {
+			return nil // ctx has ended, or another goroutine has called Terminate
+		}
+		if err := process(msg); err != nil {
+			return err // the message is not committed, so the next owner gets it again
+		}
+		if err := msg.Commit(); err != nil { // does not wait for Kafka
+			log.Print(err) // the partition has moved, and its new owner gets the message again
+		}
+	}
 }
 
 // readInPool processes messages on several goroutines, until ctx ends or process fails.

@@ -139,28 +139,31 @@ func TestHangingDatabaseShardDoesNotBlockCallsToOtherShards(t *testing.T) {
 	})
 }
 
-func TestReadOrdersSnippetResumesAtTheFailedMessage(t *testing.T) {
-	memnet.Simulate(t, func(t *testing.T) {
-		broker := newBroker(t)
-		m := join(t, broker)
-		failure := errors.New("the store is unavailable")
-		var processed []int64
-		err := readOrders(t.Context(), m, func(msg *marshal.Message) error {
-			if msg.Offset == 4 {
-				return failure
-			}
-			processed = append(processed, msg.Offset)
-			return nil
-		})
-		require.ErrorIs(t, err, failure)
-		testenv.RunUntilCommitted(t, broker, "billing", []string{"orders"}, func(ctx context.Context) error {
-			return readOrders(ctx, m, func(msg *marshal.Message) error {
+func TestReadLoopSnippetsResumeAtTheFailedMessage(t *testing.T) {
+	type loop = func(context.Context, *marshal.Marshaler, func(*marshal.Message) error) error
+	for name, read := range map[string]loop{"readOrders": readOrders, "fetchOrders": fetchOrders} {
+		memnet.SimulateSubtest(t, name, func(t *testing.T) {
+			broker := newBroker(t)
+			m := join(t, broker)
+			failure := errors.New("the store is unavailable")
+			var processed []int64
+			err := read(t.Context(), m, func(msg *marshal.Message) error {
+				if msg.Offset == 4 {
+					return failure
+				}
 				processed = append(processed, msg.Offset)
 				return nil
 			})
+			require.ErrorIs(t, err, failure)
+			testenv.RunUntilCommitted(t, broker, "billing", []string{"orders"}, func(ctx context.Context) error {
+				return read(ctx, m, func(msg *marshal.Message) error {
+					processed = append(processed, msg.Offset)
+					return nil
+				})
+			})
+			assert.Equal(t, testenv.UpTo(orders), processed)
 		})
-		assert.Equal(t, testenv.UpTo(orders), processed)
-	})
+	}
 }
 
 func TestWorkerPoolSnippetStopsAtAFailureAndLosesNothing(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"log"
 	"testing"
 	"time"
 
@@ -103,6 +104,64 @@ func TestAHandledOrderIsCommitted(t *testing.T) {
 	if err := c.Run(ctx, handle, marshal.RunOptions{}); err != nil {
 		t.Fatal(err)
 	}
+	if offset, _, err := broker.Committed("billing", "orders", 0); err != nil || offset != 1 {
+		t.Errorf("got committed offset %d and error %v, want offset 1", offset, err)
+	}
+}
+
+// saveOrders stands for your loop. It commits each message after it has saved it.
+func saveOrders(ctx context.Context, c *marshal.Consumer, save func(*marshal.Message) error) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case msg, open := <-c.ConsumeChannel():
+			if !open {
+				return nil // another goroutine has called Terminate
+			}
+			if err := save(msg); err != nil {
+				return err // the message is not committed, so the next owner gets it again
+			}
+			if err := c.Commit(msg); err != nil {
+				log.Print(err) // the partition has moved, and its new owner gets the message again
+			}
+		}
+	}
+}
+
+func TestOnlyASavedOrderIsCommitted(t *testing.T) {
+	broker := testutil.NewCluster(t, testutil.WithTopic("orders", 1))
+	if _, err := broker.Produce("orders", 0, testutil.Text("tea"), testutil.Text("coffee")); err != nil {
+		t.Fatal(err)
+	}
+	m, err := marshal.NewMarshaler("worker-1", "billing", broker.Addrs())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Terminate()
+	// By default, Terminate would wait 5 s for the message that the test leaves uncommitted.
+	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{DrainTimeout: time.Millisecond})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+	defer stop()
+	errDown := errors.New("the database is down")
+	save := func(msg *marshal.Message) error {
+		if string(msg.Value) == "coffee" {
+			return errDown
+		}
+		return nil
+	}
+	if err := saveOrders(ctx, c, save); !errors.Is(err, errDown) {
+		t.Fatalf("got %v, want the error of the save", err)
+	}
+
+	if err := c.Flush(ctx); err != nil {
+		t.Fatal(err)
+	}
+	// The committed offset is the next one to read, so 1 means that only the tea is committed.
 	if offset, _, err := broker.Committed("billing", "orders", 0); err != nil || offset != 1 {
 		t.Errorf("got committed offset %d and error %v, want offset 1", offset, err)
 	}

@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"os/user"
 	"slices"
 	"time"
 
@@ -58,7 +56,7 @@ func (c *KafkaCluster) Admin() *Admin {
 	a := &Admin{cluster: c}
 	if c != nil {
 		log := func(text string) { c.logger.Info(nil, "marshal: "+text) }
-		a.inspector = inspection.Inspector{Client: c.client, NewReader: c.newShardReader, Log: log}
+		a.inspector = inspection.Inspector{Client: c.client, Topic: c.settings.topic, NewReader: c.newShardReader, Log: log}
 	}
 	return a
 }
@@ -100,6 +98,7 @@ func (a *Admin) call(ctx context.Context, f func(context.Context) error) error {
 	}
 	ctx, release := a.cluster.client.Bind(coordlog.WithSharing(ctx))
 	defer release()
+	a.cluster.client.ConfirmLeadersPromptly(ctx, a.cluster.settings.topic) // a replaced leader serves an old log
 	err := f(ctx)
 	if err != nil && a.cluster.Terminated() {
 		return ErrTerminated
@@ -107,7 +106,7 @@ func (a *Admin) call(ctx context.Context, f func(context.Context) error) error {
 	if err != nil && kafka.Moved(ctx) {
 		return fmt.Errorf("marshal: %w", kafka.ErrClusterChanged)
 	}
-	return err
+	return kafka.WithWrongBrokerHint(err)
 }
 
 // readError converts an error of the inspector.
@@ -589,7 +588,7 @@ type adminCommand struct {
 }
 
 func (a *Admin) control(ctx context.Context, group string, what extension.Control, o ControlOptions) (ControlResult, error) {
-	what.By, what.Reason = cmp.Or(o.By, operatorName()), o.Reason
+	what.By, what.Reason = cmp.Or(o.By, control.OperatorName()), o.Reason
 	c := &adminCommand{admin: a, Command: control.Command{Group: controlledGroup{a.cluster, group}, Control: what, ErrTooOld: ErrMemberTooOld}}
 	if err := what.Validate(); err != nil {
 		return c.publicResult(), fmt.Errorf("marshal: %s: %w", what.Verb(), err)
@@ -626,18 +625,6 @@ func (c *adminCommand) publicResult() ControlResult {
 	return ControlResult{
 		By: c.Control.By, Changed: r.Changed, InEffect: r.InEffect, Partitions: partitions, TooOld: r.TooOld, Awaited: r.Awaited, Notes: c.notes,
 	}
-}
-
-// operatorName returns user@host, as far as they are known.
-func operatorName() string {
-	name := "unknown"
-	if u, err := user.Current(); err == nil {
-		name = u.Username
-	}
-	if host, err := os.Hostname(); err == nil {
-		name += "@" + host
-	}
-	return name[:min(len(name), extension.MaxAuthor)]
 }
 
 // prepare checks the command against the group, and finds the partitions that it applies to.

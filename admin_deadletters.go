@@ -208,7 +208,7 @@ func (a *Admin) ReplayMessage(ctx context.Context, group, topic string, partitio
 // ControlResult.Notes names such workers.
 func (a *Admin) Discard(ctx context.Context, group string, filter DeadLetterFilter, o ControlOptions) (ControlResult, error) {
 	a.mustBeReal()
-	r := ControlResult{By: cmp.Or(o.By, operatorName()), Partitions: []ControlledPartition{}}
+	r := ControlResult{By: cmp.Or(o.By, control.OperatorName()), Partitions: []ControlledPartition{}}
 	if err := extension.ValidateTexts(r.By, o.Reason); err != nil {
 		return r, fmt.Errorf("marshal: discard: %w", err)
 	}
@@ -279,7 +279,7 @@ func (a *Admin) searchError(ctx context.Context, filter DeadLetterFilter, found 
 }
 
 func (a *Admin) runReplay(ctx context.Context, group string, o ReplayOptions, choose func(context.Context) (*deadletters.Plan, error)) (ReplayResult, error) {
-	base := ReplayResult{By: cmp.Or(o.By, operatorName()), Superseded: -1, NotReplayed: []UnreplayedMessage{}, Partitions: []ControlledPartition{}}
+	base := ReplayResult{By: cmp.Or(o.By, control.OperatorName()), Superseded: -1, NotReplayed: []UnreplayedMessage{}, Partitions: []ControlledPartition{}}
 	request, progress := &deadletters.Request{}, control.ReplayProgress{}
 	err := a.call(ctx, func(ctx context.Context) error {
 		plan, err := choose(ctx)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/sirupsen/logrus"
 
+	"github.com/kafka-marshal/marshal/internal/admin/control"
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
@@ -17,7 +18,8 @@ import (
 
 // ErrSkipped is the [context.Cause] of a [Handler]'s context when an operator has skipped its
 // message. The message is then finished, whatever the handler returns. Its key waits for the
-// handler for at most DrainTimeout, or one second if that is longer.
+// handler for at most DrainTimeout, or one second if that is longer. Outside Run, it is the cause
+// of that message's [Message.Context].
 var ErrSkipped = errors.New("marshal: an operator skipped the message")
 
 // appliedControls is how far a Marshaler has followed the operator controls.
@@ -45,8 +47,12 @@ func (m *Marshaler) applyControls() {
 		cl.obey(controls, after)
 	}
 	for _, c := range controls.Recent() {
-		if c.At > after {
-			m.emitControl(c)
+		if c.At <= after {
+			continue
+		}
+		m.emitControl(c)
+		if c.Kind == extension.Skip { // for a later claim; the owner knows the next offset, which may follow a gap
+			m.movedAt.Skipped(c.Key, c.Offset, c.Offset+1)
 		}
 	}
 }
@@ -102,8 +108,10 @@ func (c *claim) obey(controls *extension.Controls, after int64) {
 func (p *partition) skip(offset int64) {
 	d := p.claim.lockDispatcher()
 	defer d.mu.Unlock()
+	before := p.position()
 	d.delivery.skip(p, offset)
 	p.buffer.Exclude(offset)
+	p.claim.m.movedAt.Skipped(p.key(), before, p.position())
 }
 
 // emitControl reports a command. The caller holds the group's lock.
@@ -142,26 +150,8 @@ func (m *Marshaler) emitControl(c extension.Control) {
 func (m *Marshaler) warnOfViolations() {
 	w := m.group.Log().World()
 	for _, v := range m.group.Log().Extension().Controls().Violations(w) {
-		if text := describeViolation(w, v); m.controls.warnings.Allow(text, time.Now()) {
+		if text := control.DescribeViolation(w, v); m.controls.warnings.Allow(text, time.Now()) {
 			m.emitMember(logrus.WarnLevel, Trouble, v.Instance, text)
 		}
 	}
-}
-
-func describeViolation(w *lease.World, v extension.Violation) string {
-	byTopic := map[string][]int32{}
-	for _, k := range v.Keys {
-		byTopic[k.Topic] = append(byTopic[k.Topic], k.Partition)
-	}
-	what := "a pause or skip of " + problems.Printable(problems.PartitionNames(byTopic))
-	switch {
-	case v.Keys == nil:
-		what = "a drain is"
-	case v.Drain:
-		what = "a drain and " + what + " are"
-	default:
-		what += " is"
-	}
-	return fmt.Sprintf("%s not enforced: member %s (%v) is too old to obey; upgrade or stop it",
-		what, problems.Printable(w.Instance(v.Instance).Client), v.Instance)
 }

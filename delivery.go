@@ -61,6 +61,9 @@ func (d readDelivery) deliverNow() bool {
 }
 
 func (d readDelivery) deliveries(p *partition) stalls.Deliveries {
+	if len(d.channel) == 0 && d.second == nil { // the pump does not poll while it waits to send ahead
+		d.received()
+	}
 	kept := len(p.unsent)
 	if d.current == p {
 		kept += d.held()
@@ -72,7 +75,14 @@ func (d readDelivery) deliveries(p *partition) stalls.Deliveries {
 		_, finished := p.buffer.Progress()
 		p.ages.Forget(finished.Ranges)
 	}
-	return stalls.Deliveries{Held: max(status.Pending-kept-offered, 0), InTransit: offered, Oldest: status.Position, Since: since}
+	found := stalls.Deliveries{
+		Held: max(status.Pending-kept-offered, 0), InTransit: offered, Oldest: status.Position, Since: since,
+		Newest: p.ages.Newest(), Awaited: d.waiters.Load() > 0 || d.pumping.Load() && len(d.channel) == 0,
+	}
+	if d.takenFrom == p && p.buffer.IsPending(d.taken.To-1) {
+		found.Taken = d.taken
+	}
+	return found
 }
 
 func (d readDelivery) ignored(p *partition) (int64, bool) {
@@ -83,12 +93,20 @@ func (d readDelivery) skip(p *partition, offset int64) {
 	if d.current == p {
 		d.requeue()
 	}
-	p.unsent = slices.DeleteFunc(p.unsent, func(m *Message) bool { return m.offset == offset })
+	if i := slices.IndexFunc(p.unsent, func(m *Message) bool { return m.offset == offset }); i >= 0 {
+		p.unsent = slices.Delete(p.unsent, i, i+1)
+	} else if p.buffer.IsPending(offset) {
+		d.liveness.NoteSkip(p.key(), offset, d.clock.Mono())
+		p.contexts.Skip(offset, ErrSkipped)
+	}
 }
 
 func (d readDelivery) drop(p *partition) {
 	if d.current == p {
 		d.forget()
+	}
+	if d.takenFrom == p {
+		d.takenFrom = nil
 	}
 	p.unsent = nil
 }

@@ -41,6 +41,8 @@ type dispatcher struct {
 	reported    map[problemKey]time.Time
 	delivered   int64         // counts deliveries
 	deliveredAt time.Duration // Mono of the last message delivered
+	takenFrom   *partition    // of the message or batch that the application took last
+	taken       stalls.Taken  // its offsets
 	wallSeen    atomic.Int64  // Mono when the wall clock last showed a valid lease
 
 	delivery delivery
@@ -169,6 +171,20 @@ func (d *dispatcher) next() *Message {
 	return m
 }
 
+// take is next for a call of the application, which gets the message at once. The caller holds d.mu.
+func (d *dispatcher) take() *Message {
+	m := d.next()
+	if m != nil {
+		d.took(m, m)
+	}
+	return m
+}
+
+// took records that the application has taken the messages from first to last. The caller holds d.mu.
+func (d *dispatcher) took(first, last *Message) {
+	d.takenFrom, d.taken = first.from, stalls.Taken{From: first.offset, To: last.offset + 1}
+}
+
 // held returns the number of messages taken from the current partition and not yet delivered.
 func (d *dispatcher) held() int { return len(d.back) + len(d.chunk) - d.at }
 
@@ -239,6 +255,7 @@ func (d *dispatcher) nextBatch() []Message {
 			}
 			p.ages.Note(ms[0].Offset, ms[len(ms)-1].Offset, now.Mono)
 			d.delivered++
+			d.took(&ms[0], &ms[len(ms)-1])
 			return ms
 		}
 	}
@@ -326,7 +343,7 @@ func (d *dispatcher) fetch(ctx context.Context) (m *Message, err error) {
 	}
 	d.mu.Lock()
 	if !d.stopped && !d.replaced && len(d.problems) == 0 && d.first == nil && d.second == nil { // the usual case
-		m = d.next()
+		m = d.take()
 	}
 	d.mu.Unlock()
 	if m != nil {
@@ -338,7 +355,7 @@ func (d *dispatcher) fetch(ctx context.Context) (m *Message, err error) {
 // awaitMessage is the slow path of fetch.
 func (d *dispatcher) awaitMessage(ctx context.Context) (*Message, error) {
 	var m *Message
-	err := d.get(ctx, true, func() bool { m = d.next(); return m != nil })
+	err := d.get(ctx, true, func() bool { m = d.take(); return m != nil })
 	return m, err
 }
 

@@ -150,6 +150,7 @@ func (d *dispatcher) setPoll(due bool) {
 // received records that the application has received the buffered message. The caller holds d.mu.
 func (d *dispatcher) received() {
 	if d.first != nil {
+		d.took(d.first, d.first)
 		d.first = nil
 		d.liveness.Touch()
 	}

@@ -132,7 +132,7 @@ func (a *Admin) replayState(ctx context.Context, group string) (state *extension
 func (a *Admin) replayItems(ctx context.Context, group string, items []control.ReplayItem, o ControlOptions,
 	progress func(control.ReplayProgress)) (control.ReplayProgress, error) {
 	r := &control.Replay{Group: controlledGroup{a.cluster, group}, Items: items, Reason: o.Reason, ErrTooOld: ErrMemberTooOld}
-	r.Progress.By, r.Progress.Outcomes = cmp.Or(o.By, operatorName()), make([]extension.ReplayOutcome, len(items))
+	r.Progress.By, r.Progress.Outcomes = cmp.Or(o.By, control.OperatorName()), make([]extension.ReplayOutcome, len(items))
 	partial := false
 	check := func(v *groupView) error {
 		partial = v.Partial

@@ -46,6 +46,12 @@ func (o monitorOwner) Deliveries() stalls.Deliveries { return o.deliveries() }
 func (o monitorOwner) GroupPaused() bool             { return o.groupPaused.Load() }
 func (o monitorOwner) PausedLocally() bool           { return o.pausedLocally() }
 
+func (o monitorOwner) SecondSince() time.Duration {
+	d := o.claim.lockDispatcher()
+	defer d.mu.Unlock()
+	return o.ages.At(o.buffer.SecondPending())
+}
+
 func (o monitorOwner) Ignored() (delivered int64, waiting bool) {
 	d := o.claim.lockDispatcher()
 	defer d.mu.Unlock()
@@ -186,19 +192,6 @@ func conditionReport(consumers []*Consumer) extension.ConditionReport {
 func (m *Marshaler) publishConditions(now time.Duration) {
 	if d, due := m.conditionPublisher.Next(m.group.Log().Extension(), m.instance, m.conditions, now); due {
 		m.publishDirectives(d)
-	}
-}
-
-// noteMoved remembers the offsets at which a claim was released as unfit. They are in the events just
-// before the mark. Called with the group's lock held.
-func (m *Marshaler) noteMoved(mark *lease.Event, before []lease.Event) {
-	for _, e := range slices.Backward(before) {
-		if e.Offset != mark.Offset || e.Kind == lease.Marked {
-			return
-		}
-		if e.Kind == lease.Progressed {
-			m.movedAt[e.Key] = e.Next
-		}
 	}
 }
 

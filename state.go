@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/kafka-marshal/marshal/internal/admin/control"
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
@@ -337,7 +338,7 @@ func stateOf(name string, w *lease.World, ext *extension.State, planner *policy.
 	slices.SortStableFunc(s.Keys, func(a, b KeyState) int {
 		return lease.CompareKeys(lease.Key{Topic: a.Topic, Partition: a.Partition}, lease.Key{Topic: b.Topic, Partition: b.Partition})
 	})
-	s.addConditions(w, ext)
+	s.addConditions(w, ext, now)
 	s.addControls(w, ext.Controls())
 	s.addLoad(ext, plan)
 	s.addSets(w, plan)
@@ -347,11 +348,11 @@ func stateOf(name string, w *lease.World, ext *extension.State, planner *policy.
 }
 
 // addConditions adds what the owners have published. s.Keys must be sorted.
-func (s *State) addConditions(w *lease.World, ext *extension.State) {
+func (s *State) addConditions(w *lease.World, ext *extension.State, now time.Time) {
 	for n, i := range slices.Collect(w.Instances()) {
 		conditions, omitted := ext.Conditions(w, i.ID)
 		s.Instances[n].OmittedConditions = omitted
-		for _, c := range conditions {
+		for _, c := range ext.WithRemarks(i.ID, conditions, now) {
 			claimed, _, _ := w.Owner(c.Key.Topic, c.Key.Partition)
 			at, _ := slices.BinarySearchFunc(s.Keys, claimed, func(k KeyState, key lease.Key) int {
 				return lease.CompareKeys(lease.Key{Topic: k.Topic, Partition: k.Partition}, key)
@@ -641,6 +642,6 @@ func (s *State) addControls(w *lease.World, controls *extension.Controls) {
 		}
 	}
 	for _, v := range controls.Violations(w) {
-		s.Notices = append(s.Notices, describeViolation(w, v))
+		s.Notices = append(s.Notices, control.DescribeViolation(w, v))
 	}
 }

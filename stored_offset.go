@@ -47,6 +47,23 @@ func (c *Consumer) checkSkipAhead(ctx context.Context, k lease.Key, next int64) 
 		problems.KeyName(k), at, next)
 }
 
+// warnIfSeekIsUndone warns if OnAssigned is about to finish the messages that a seek has asked for.
+func (c *Consumer) warnIfSeekIsUndone(ctx context.Context, p *partition, next int64) {
+	if !c.lifecycle.Assigning(ctx, p.key()) {
+		return
+	}
+	m := c.m
+	m.group.mu.Lock()
+	defer m.group.mu.Unlock()
+	if m.member == nil {
+		return
+	}
+	if to, sought := m.group.Log().Extension().SoughtTo(p.key()); sought && to == p.position() && next > to {
+		c.offsetChanged(logrus.WarnLevel, p.claim, p.id, next, fmt.Sprintf("Progress in OnAssigned has passed the seek of %s to offset %d, and "+
+			"continues at %d; to read those messages again, stop the workers, edit the stored offset, seek, and start them", problems.KeyName(p.key()), to, next))
+	}
+}
+
 // noteInterruption marks the partitions whose messages in flight or refused outputs the claim is about to
 // give up on. The caller holds the group's lock.
 func (c *claim) noteInterruption() {

@@ -335,6 +335,7 @@ func TestInvalidCommandLinesAreUsageErrors(t *testing.T) {
 		{"seek -brokers a:1 -group g -earliest", "-group and -topic are required"},
 		{"seek -brokers a:1 -group g -topic t", "give exactly one of -offset, -time, -back, -earliest and -latest (got 0)"},
 		{"seek -brokers a:1 -group g -topic t -earliest -latest", "(got 2)"},
+		{"seek -brokers a:1 -group g -topic a,b -back 10m", "-topic a,b: seek one topic at a time"},
 		{"seek -brokers a:1 -group g -topic t -offset 3", "-offset needs -partition"},
 		{"seek -brokers a:1 -group g -topic t -partition 1 -offset -3", "-offset needs -partition and must not be negative"},
 		{"seek -brokers a:1 -group g -topic t -partition -3 -latest", "-partition -3: use a partition number, or -1 for all"},

@@ -32,6 +32,7 @@ import (
 	"os/signal"
 	"syscall"
 
+	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/typed"
 	"github.com/kafka-marshal/marshal/testutil/workers"
 )
@@ -120,7 +121,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	var help *helpRequest
 	var bad *usageError
 	var unreadable *unreadableError
-	switch err := command(ctx, args[1:], stdout, stderr); {
+	switch err := kafka.WithWrongBrokerHint(command(ctx, args[1:], stdout, stderr)); {
 	case err == nil, errors.Is(err, flag.ErrHelp):
 		return 0
 	case errors.As(err, &help):

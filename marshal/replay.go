@@ -60,6 +60,9 @@ const (
 	shownNotReplayed = 10
 )
 
+// seekInstead is for an operator who takes "replay" to mean reading a topic again.
+const seekInstead = "This command replays dead letters; to process all recent messages again, use marshal seek -back"
+
 // replayReport is the JSON output of marshal replay.
 type replayReport struct {
 	Group  string `json:"group"`
@@ -126,6 +129,9 @@ func (r *replayer) run(ctx context.Context, admin *marshal.Admin) (err error) {
 	var lines []string
 	if result.Selected == 0 && !isSet(r.flags, "offset") {
 		lines = r.reportNoMatch(ctx, admin, "Nothing to do: group", err)
+		if len(lines) > 0 && isSet(r.flags, "since") {
+			lines = append(lines, seekInstead+".")
+		}
 	} else if started {
 		lines = append(r.describe(result), r.nextSteps(result)...)
 	}
@@ -147,7 +153,9 @@ func (r *replayer) failure(ctx context.Context, result *marshal.ReplayResult, st
 		return nil
 	case err == nil:
 		return fmt.Errorf("could not replay %s", count(left, r.unit))
-	case started, missing, errors.Is(err, marshal.ErrMemberTooOld), errors.Is(err, deadletters.ErrNoTopic):
+	case errors.Is(err, deadletters.ErrNoTopic):
+		return fmt.Errorf("%w. %s", r.explain(ctx, err), seekInstead)
+	case started, missing, errors.Is(err, marshal.ErrMemberTooOld):
 		return r.explain(ctx, err)
 	}
 	return &unreadableError{r.explain(ctx, err)}

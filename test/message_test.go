@@ -59,8 +59,8 @@ func TestBatchAccessorsMatchItsMessages(t *testing.T) {
 				assert.Equal(t, m.Topic, batch.Topic())
 				assert.Equal(t, m.Partition, batch.Partition())
 				assert.Equal(t, m.Token(), batch.Token())
-				assert.Equal(t, m.Context(), batch.Context())
 			}
+			assert.Equal(t, batch.Messages[0].Context(), batch.Context())
 			require.NoError(t, batch.Messages[3].Commit(), "one message can be committed before its batch")
 			require.NoError(t, batch.Commit())
 			at, _ := c.Position(batch.Topic(), batch.Partition())

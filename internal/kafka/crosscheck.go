@@ -25,6 +25,13 @@ const maxWitnesses = 3
 // It usually takes one request. It keeps the home if too few brokers respond in time, and uses at most
 // half of the time that ctx has left.
 func (c *Client) CrossCheck(ctx context.Context, topics ...string) (outdated bool) {
+	outdated, _ = c.crossCheck(ctx, topics, true)
+	return outdated
+}
+
+// crossCheck also reports whether the brokers that responded have settled the matter. Unless it is patient, it
+// waits for a silent broker only if another has dissented.
+func (c *Client) crossCheck(ctx context.Context, topics []string, patient bool) (outdated, witnessed bool) {
 	ctx, done := c.Hold(OnDelay(ctx, func(error) {})) // the caller does not depend on these brokers
 	defer done()
 	if deadline, ok := ctx.Deadline(); ok {
@@ -34,14 +41,12 @@ func (c *Client) CrossCheck(ctx context.Context, topics ...string) (outdated boo
 	}
 	home := c.cachedView(topics)
 	var dissenting []view
-	for _, addr := range c.witnesses(home) {
-		v, ok := c.viewAt(ctx, addr, topics)
-		if !ok {
-			continue
-		}
+	witnesses := c.witnesses(home)
+	for v := range c.views(ctx, witnesses, topics, func() bool { return patient || len(dissenting) > 0 }) {
 		if !v.equal(home) && len(dissenting) == 0 { // the cache may just be older than the home's view
+			var ok bool
 			if home, ok = c.viewAt(ctx, home.addr, topics); !ok {
-				return c.cacheDiffers(v, topics)
+				return c.cacheDiffers(v, topics), true
 			}
 		}
 		switch {
@@ -50,17 +55,17 @@ func (c *Client) CrossCheck(ctx context.Context, topics ...string) (outdated boo
 			c.moveHome(v)
 			home = v
 		case v.equal(home):
-			c.keepWitness(addr, dissenting)
-			return c.cacheDiffers(v, topics)
+			c.keepWitness(v.addr, dissenting)
+			return c.cacheDiffers(v, topics), true
 		case v.supersedes(home, slices.ContainsFunc(dissenting, v.equal)):
 			c.moveHome(v)
 			c.disregard(home, v)
-			return c.cacheDiffers(v, topics)
+			return c.cacheDiffers(v, topics), true
 		default:
 			dissenting = append(dissenting, v)
 		}
 	}
-	return c.cacheDiffers(home, topics)
+	return c.cacheDiffers(home, topics), len(witnesses) == 0
 }
 
 // ConfirmLeaders cross-checks the cached leaders of some topics, and refreshes them if they are outdated.

@@ -2,6 +2,8 @@ package kafka
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -36,6 +38,19 @@ func meansWrongBroker(code int16) bool {
 	}
 	return false
 }
+
+// WithWrongBrokerHint adds a likely cause to an error that has lasted, if the broker denied being the
+// leader or the coordinator.
+func WithWrongBrokerHint(err error) error {
+	denied := errors.Is(err, sarama.ErrNotLeaderForPartition) || errors.Is(err, sarama.ErrNotCoordinatorForConsumer)
+	if !denied || errors.Is(err, errWrongBroker) {
+		return err
+	}
+	return fmt.Errorf("%w; %w", err, errWrongBroker)
+}
+
+var errWrongBroker = errors.New("if the cluster is healthy, all brokers' addresses may lead to one broker, " +
+	"as with kubectl port-forward or a load balancer; each needs an address of its own")
 
 // recordResult records whether the broker refused a request about subject. It sets n.suspect if that
 // has gone on for too long.

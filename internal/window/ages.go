@@ -1,6 +1,9 @@
 package window
 
-import "time"
+import (
+	"sort"
+	"time"
+)
 
 // Ages records when offsets were delivered, so that the caller can tell the age of the oldest
 // unfinished one. Offsets delivered within 10 ms share one 16-byte entry, so the memory that a
@@ -70,4 +73,21 @@ func (a *Ages) Forget(finished Ranges) {
 		}
 	}
 	*a = Ages{marks: kept}
+}
+
+// At returns when an offset that is not forgotten was delivered, to within 10 ms, or 0 if it was not.
+func (a *Ages) At(offset int64) time.Duration {
+	marks := a.marks[a.head:]
+	if i := sort.Search(len(marks), func(i int) bool { return marks[i].last >= offset }); i < len(marks) {
+		return marks[i].at
+	}
+	return 0
+}
+
+// Newest returns the time of the latest delivery that is not forgotten, to within 10 ms, or 0.
+func (a *Ages) Newest() time.Duration {
+	if a.Len() == 0 {
+		return 0
+	}
+	return a.marks[len(a.marks)-1].at
 }

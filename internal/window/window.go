@@ -123,6 +123,20 @@ func (w *Window) Len() int { return int(w.tail - w.head) }
 // Pending returns the number of offsets that are added but not finished.
 func (w *Window) Pending() int { return w.pending }
 
+// IsPending reports whether an offset is added but not finished.
+func (w *Window) IsPending(offset int64) bool { return w.find(offset) != nil }
+
+// SecondPending returns the lowest unfinished offset above the position, or Next if there is none. Its time
+// grows with the finished offsets that it passes.
+func (w *Window) SecondPending() int64 {
+	for i := 1; i < w.Len(); i++ {
+		if e := *w.at(w.head + uint(i)); e >= 0 {
+			return e
+		}
+	}
+	return w.next
+}
+
 // Used returns the number of offsets that count towards the limit.
 func (w *Window) Used() int {
 	if w.limitsPending {

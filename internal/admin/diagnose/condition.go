@@ -111,6 +111,9 @@ func (g *Group) condition(c *report, of Partition) Problem {
 	if c.Full {
 		p.Text += "; no later message is delivered"
 	}
+	if c.inDoubt() || c.Kind == "unread" && g.stalled[c.owner.ID] == nil {
+		g.addRemarks(&p, sharing{c})
+	}
 	return p
 }
 
@@ -151,6 +154,8 @@ func (g *Group) message(c *report, age time.Duration) Problem {
 		if c.Kind == "blocked" && !c.blameless { // only a refusal of a few outputs can be due to their messages
 			p.Advice, p.Command = "The owner's log has the error, and the owner keeps retrying the write. If the outputs may be lost, skip the message.", skip
 		}
+	case c.inDoubt():
+		p.Advice, p.Command = inDoubtAdvice+" "+p.Advice, peek(c.key, c.Offset)
 	case c.blameless && c.merged.Code != "":
 		p.Advice, p.Command = "Several messages fail or hang, so a dependency "+partlyDown+". "+c.merged.Advice, peek(c.key, c.Offset)
 	case c.Cause == extension.CauseUnproven:

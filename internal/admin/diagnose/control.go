@@ -83,12 +83,7 @@ func (g *Group) ControlNotes(c extension.Control, e extension.Effect) (notes []s
 		}
 		notef("A drain also applies after a restart with the same client ID.")
 	case extension.Skip:
-		blocked := slices.DeleteFunc(g.reports.all(c.Key), func(b Condition) bool { return !b.blamesMessage() })
-		if len(blocked) > 0 && !slices.ContainsFunc(blocked, func(b Condition) bool { return b.Offset == c.Offset }) {
-			notef("The owner reports a problem at offset %d, not at %d.", blocked[0].Offset, c.Offset)
-		} else if progress.Next < c.Offset {
-			notef("Unfinished messages below offset %d are still processed.", c.Offset)
-		}
+		notes = append(notes, g.skipNotes(c.Key, c.Offset, progress.Next)...)
 	}
 	return notes
 }

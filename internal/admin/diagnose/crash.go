@@ -15,6 +15,13 @@ const recentCrash = 30 * time.Minute
 // CrashHistory returns the history of a partition whose owners were evicted.
 type CrashHistory func(lease.Key) (extension.Crashes, bool)
 
+// workerAtFault is the advice for crashes that no message causes. A worker that restarts within its lease
+// keeps its partitions, so no other shows whether they are harmless.
+func workerAtFault(worker string) string {
+	return "The worker may be at fault too, as after a bad release. In that case stop " + worker +
+		", so that another tries its partitions, and replay any dead letters."
+}
+
 // crashLoop reports a partition with unfinished messages whose owners keep dying.
 func (g *Group) crashLoop(p Partition) Problem {
 	if g.reports.Crashes == nil || p.Lag() == 0 || p.End == 0 {
@@ -41,5 +48,10 @@ func (g *Group) crashLoop(p Partition) Problem {
 		problem.Advice = "A message of this partition, or of another with the same owners, may be killing the process. " +
 			"Read the workers' last output. If they use Run without RunOptions.MaxCrashes, set it: Run then finds such a message and gives up on it."
 	}
+	worker := "it"
+	if p.Crashed != "" {
+		problem.Text, worker = problem.Text+"; the last to crash was "+p.Crashed, p.Crashed
+	}
+	problem.Advice += " " + workerAtFault(worker)
 	return problem
 }

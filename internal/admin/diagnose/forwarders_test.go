@@ -184,7 +184,7 @@ func TestDiagnosisOfAForwarderUsesNoTermsOfTheGoLibrary(t *testing.T) {
 	// A new problem code needs a case in forwarderConditions or forwarderSituations, or a place in this list.
 	needsLibraryWorker := []string{
 		"batching", "paused_locally", "owner_parked", "maximum_claims", "released_after_stall", "set_split", "mixed_claims",
-		"pause_ignored", "drain_ignored", "notice",
+		"pause_ignored", "drain_ignored", "notice", "hung_member",
 	}
 	manual, err := os.ReadFile("../../../docs/operations.md")
 	require.NoError(t, err)

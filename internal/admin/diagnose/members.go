@@ -30,7 +30,7 @@ func (g *Group) Members() (problems []Problem) {
 
 // member diagnoses a member. earlier is the previous instance with its client ID, or nil.
 func (g *Group) member(in, earlier *lease.Instance) Problem {
-	switch {
+	switch hung := g.hung(in); {
 	case earlier != nil && earlier.Renewed > in.FirstJoin:
 		return Problem{
 			Code: "duplicate_client", Severity: Error,
@@ -43,6 +43,8 @@ func (g *Group) member(in, earlier *lease.Instance) Problem {
 			Text:   fmt.Sprintf("%s has restarted, but the lease of its previous process lasts another %v", in.Client, g.leaseLeft(earlier)),
 			Advice: "Wait. A clean shutdown avoids this delay. Without FastReclaim, it lasts until that lease expires.",
 		}
+	case hung.Code != "":
+		return hung
 	case g.reports.Unconnected[in.ID]:
 		return g.unconnected(in)
 	case g.underused[in.ID].Slowness > 0:

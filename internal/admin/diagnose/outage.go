@@ -127,6 +127,9 @@ func (g *Group) outage(s sharing) Problem {
 			verdict = "the application hangs, or does not commit"
 		}
 		p.Advice = example.stalledAdvice() + " If a message may take this long, StallTimeout must be longer still."
+		if example.inDoubt() {
+			p.Advice, p.Command = inDoubtAdvice+" "+p.Advice, peek(example.key, example.Offset)
+		}
 	case s.hasCause(extension.CauseUnproven):
 		p.Advice += " Until MaxOutage has passed, these failures do not count as attempts."
 	}
@@ -145,6 +148,7 @@ func (g *Group) outage(s sharing) Problem {
 			p.Text += " as a message of " + repeating.where()
 		}
 	}
+	g.addRemarks(&p, s)
 	return p
 }
 
@@ -197,6 +201,7 @@ func (g *Group) partialOutage(s sharing) (Problem, *report) {
 	case len(retrying) > 0:
 		p.Advice += " The messages are retried meanwhile. Look at one: if it is bad, the handler should return Permanent for it."
 	}
+	g.addRemarks(&p, s)
 	return p, example
 }
 

@@ -19,6 +19,7 @@ type Reports struct {
 	Drains      map[string]Request        // by client ID
 	Forwarders  map[lease.InstanceID]bool // the members that are known to be "marshal forward"
 	Unconnected map[lease.InstanceID]bool // those of them that say that they cannot connect to their services
+	Remarks     map[lease.InstanceID][]extension.Remark
 	Notices     []string
 	Crashes     CrashHistory // may be nil
 }
@@ -26,8 +27,9 @@ type Reports struct {
 // AddConditions adds what the owners have published.
 func (r *Reports) AddConditions(w *lease.World, ext *extension.State) {
 	r.Further, r.Forwarders = map[lease.Key][]Condition{}, map[lease.InstanceID]bool{}
-	r.Unconnected = map[lease.InstanceID]bool{}
+	r.Unconnected, r.Remarks = map[lease.InstanceID]bool{}, map[lease.InstanceID][]extension.Remark{}
 	for in := range w.Instances() {
+		r.Remarks[in.ID] = ext.Remarks(in.ID)
 		if ext.IsForwarder(in.ID) {
 			r.Forwarders[in.ID], r.Unconnected[in.ID] = true, ext.CannotConnect(in)
 		}

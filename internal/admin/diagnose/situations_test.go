@@ -37,6 +37,16 @@ func published(conditions ...extension.Condition) func(*groupBuilder) {
 	}
 }
 
+// remarking is like published, and adds what the owner says about its application.
+func remarking(kind extension.RemarkKind, conditions ...extension.Condition) func(*groupBuilder) {
+	return func(s *groupBuilder) {
+		published(conditions...)(s)
+		for id := range s.Remarks {
+			s.Remarks[id] = []extension.Remark{{Kind: kind, Key: second, Offset: 18, Uncommitted: 5, Since: s.now.Add(-40 * time.Second)}}
+		}
+	}
+}
+
 func inSecond(c extension.Condition) extension.Condition { c.Key = second; return c }
 
 func ofBatch(c extension.Condition) extension.Condition { c.Batch = true; return c }
@@ -170,6 +180,13 @@ func situations() []situation {
 			error stalled: offset 7 was delivered and has been unfinished for 1m0s: the message was delivered and is not committed
 			Look for a missing Commit, or take a goroutine dump to see what the application waits for. If the message may stay unprocessed, skip it.
 			marshal skip -group 'my group' -topic orders -partition 0 -offset 7`},
+		{"one of several uncommitted messages", remarking(extension.LastTaken, ofBatch(uncommitted)), `
+			error stalled: offset 7 was delivered and has been unfinished for 1m0s: the message was delivered and is not committed; the application last took offset 18 of orders/1, 40s ago, and has 5 uncommitted messages
+			Nothing shows yet that this message is at fault. It may only be waiting for a flush, and the application may hang on another message, or in that flush. Look for a missing Commit, or take a goroutine dump to see what the application waits for.
+			marshal peek -topic orders -partition 1 -offset 18`},
+		{"hung member", remarking(extension.Hung), `
+			warning hung_member: a hangs: offset 18 of orders/1, delivered 40s ago, timed out, and the application has not polled since
+			It cannot take over from another member while it hangs. Take a goroutine dump, then restart the worker. A liveness probe on LivenessHandler restarts it for you.`},
 		{"retrying", reporting("retrying", ""), `
 			error retrying: offset 7 has been retried for 1m0s (attempt 3)
 			The owner's log has the error. If the message may stay unprocessed, skip it.
@@ -274,7 +291,7 @@ func situations() []situation {
 			}
 		}, `
 			error crash_loop: its last 3 owners crashed or were cut off, and none advanced the committed offset
-			A message of this partition, or of another with the same owners, may be killing the process. Read the workers' last output. If they use Run without RunOptions.MaxCrashes, set it: Run then finds such a message and gives up on it.`},
+			A message of this partition, or of another with the same owners, may be killing the process. Read the workers' last output. If they use Run without RunOptions.MaxCrashes, set it: Run then finds such a message and gives up on it. The worker may be at fault too, as after a bad release. In that case stop it, so that another tries its partitions, and replay any dead letters.`},
 		{"two messages fail", published(failing(2, none, among)), `
 			error retrying: offset 7 has been retried for 1m0s (attempt 3): the handler failed with an error; 2 messages are failing
 			The owner's log has the error. If the message may stay unprocessed, skip it.

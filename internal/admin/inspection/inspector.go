@@ -31,10 +31,14 @@ var (
 // slowRead is how long a read may take before its result counts as out of date.
 const slowRead = 2 * time.Second
 
+// recentWrite is the age of a record that shows its broker to be the leader. Replacing one takes longer.
+const recentWrite = 5 * time.Second
+
 // Inspector reads groups. It keeps their replays, so that a caller that polls reads each record
 // once. It is safe for concurrent use.
 type Inspector struct {
 	Client    *kafka.Client
+	Topic     string // the coordination topic
 	NewReader func(shard int32) *coordlog.Reader
 	Log       func(text string) // receives the progress of long searches
 
@@ -58,13 +62,20 @@ func (in *Inspector) Latest(ctx context.Context, group string, use func(*Replay)
 		return err
 	}
 	err := in.read(ctx, lease.ShardOf(group), read)
-	if slow { // add what was written meanwhile
+	if slow || in.readFromReplacedLeader(ctx, r, err) { // add what was written meanwhile
 		err = in.read(ctx, lease.ShardOf(group), read)
 	}
 	if err == nil {
 		r.lend(use)
 	}
 	return err
+}
+
+// readFromReplacedLeader reports whether a read must be repeated at another broker. A group that looks stopped
+// or missing is worth the wait for brokers that were too slow for the check before the read.
+func (in *Inspector) readFromReplacedLeader(ctx context.Context, r *Replay, err error) bool {
+	quiet := errors.Is(err, ErrNoGroup) || err == nil && r.Time.Sub(time.UnixMilli(r.latest)) > recentWrite
+	return quiet && !in.Client.ConfirmLeadersPromptly(ctx, in.Topic) && in.Client.CrossCheck(ctx, in.Topic)
 }
 
 // At is like Latest, but applies only the records that were written up to a time.

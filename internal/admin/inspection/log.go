@@ -35,6 +35,7 @@ type Audited struct {
 // Audit passes the messages of a group, or of all groups if group is empty, to yield until that
 // returns false. It reads one shard after another, each to the end that it has at the time.
 func (l Log) Audit(ctx context.Context, group string, yield func(Audited) bool) error {
+	l.Client.ConfirmLeadersPromptly(ctx, l.Topic) // a replaced leader serves an old log
 	r := &logReader{log: l, group: group}
 	if err := r.read(ctx, yield); !r.stopped {
 		return err

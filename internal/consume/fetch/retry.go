@@ -184,7 +184,7 @@ func (f *Fetcher) fail(p *Partition, offset int64, err error) {
 func (f *Fetcher) reportUnreadable(p *Partition, offset int64, err error) {
 	p.owner.Report(offset, Problem{
 		Key: p.ProblemKey(), Period: f.retryPeriod(), Began: time.Now(),
-		What: fmt.Sprintf("%s cannot be read at offset %d", p, offset), Err: err,
+		What: fmt.Sprintf("%s cannot be read at offset %d", p, offset), Err: kafka.WithWrongBrokerHint(err),
 	})
 }
 

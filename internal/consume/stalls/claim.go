@@ -1,6 +1,7 @@
 package stalls
 
 import (
+	"slices"
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/problems"
@@ -9,6 +10,29 @@ import (
 
 // A message that exceeds StallTimeout moves to another member once, in case the worker is at fault.
 // If it stalls there too it stays, because every further move could hang another worker.
+
+// Moves holds the offset at which each partition was last released as unfit.
+type Moves map[lease.Key]int64
+
+// Marked records a release as unfit. Its offsets are in the events just before the mark.
+func (m Moves) Marked(mark *lease.Event, before []lease.Event) {
+	for _, e := range slices.Backward(before) {
+		if e.Offset != mark.Offset || e.Kind == lease.Marked {
+			return
+		}
+		if e.Kind == lease.Progressed {
+			m[e.Key] = e.Next
+		}
+	}
+}
+
+// Skipped records that a skip has moved a partition's offset. That is no progress: the skipped message may
+// only have been waiting in a buffer for the one that hangs.
+func (m Moves) Skipped(k lease.Key, from, to int64) {
+	if at, moved := m[k]; moved && at == from {
+		m[k] = to
+	}
+}
 
 // ClaimFacts describes a claim with an uncommitted message.
 type ClaimFacts struct {
@@ -33,9 +57,8 @@ func (f ClaimFacts) Pins() bool {
 }
 
 // Deciding returns the partition of a claim that decides what happens to it, or nil if none is stalled
-// or on its second attempt. movedAt holds the offsets at which partitions were released as unfit. It
-// sets TimedOut and Moved.
-func Deciding(parts []*Partition, movedAt map[lease.Key]int64) (found *Partition, f ClaimFacts) {
+// or on its second attempt. It sets TimedOut and Moved.
+func Deciding(parts []*Partition, movedAt Moves) (found *Partition, f ClaimFacts) {
 	for _, p := range parts {
 		timedOut := p.stalledSince.Load() > 0 && p.at == p.Owner.Deliveries().Oldest
 		at, moved := movedAt[p.Key]
@@ -55,7 +78,8 @@ func Deciding(parts []*Partition, movedAt map[lease.Key]int64) (found *Partition
 
 // Timeout describes the message of p that has timed out.
 func (m *Monitor) Timeout(p *Partition, outcome string, now time.Duration) Stall {
-	return m.stall(p, "%s: offset %d is still uncommitted after %v; %s", p, p.at, p.StalledFor(now).Round(time.Millisecond), outcome)
+	return m.stall(p, "%s: offset %d is still uncommitted after %v%s; %s",
+		p, p.at, p.StalledFor(now).Round(time.Millisecond), m.aboutLastTaken(now), outcome)
 }
 
 // ReportKept says, from time to time, why p stays with this member although its message has timed out.
@@ -65,7 +89,7 @@ func (m *Monitor) ReportKept(p *Partition, f ClaimFacts, now time.Duration) {
 	}
 	outcome := "no other member can take it, so the partition stays here"
 	if f.Moved {
-		outcome = "another member already stalled at this offset, so the partition stays here; fix the handler, or use marshal skip"
+		outcome = "another member already stalled at this offset, so the partition stays here; fix the handler, or ask marshal why whether to skip a message"
 	}
 	p.quietUntil, p.warnedMoved = now+problems.ReportEvery, f.Moved
 	m.host.Stalled(p, m.Timeout(p, outcome, now))

@@ -19,6 +19,9 @@ type conditionWatch struct {
 	found     map[slot]Found
 	threshold extension.StallThreshold
 	movedAt   time.Duration // Mono of the last round in which a committed offset had moved
+
+	committedAt time.Duration // like movedAt, but the start offset of a new partition does not count
+	wallAtZero  time.Time     // the wall clock when Mono was 0
 }
 
 // Found is a condition of a partition.
@@ -94,6 +97,9 @@ func (m *Monitor) UpdateConditions(parts []*Partition, known []Found, now time.D
 	w := &m.conditions
 	before := w.found
 	w.now, w.found = now, map[slot]Found{}
+	if zero := wall.Round(0).Add(-now); zero.Sub(w.wallAtZero).Abs() > time.Second { // a report that changes is written again
+		w.wallAtZero = zero
+	}
 	for i, c := range known {
 		if c.rank = i; c.Cause == extension.CauseDelayed {
 			c.rank = len(known) + 1
@@ -101,20 +107,33 @@ func (m *Monitor) UpdateConditions(parts []*Partition, known []Found, now time.D
 		w.add(c)
 	}
 	for _, p := range parts {
-		status := p.Buffer.Status()
-		if status.Position != p.position {
-			p.position, w.movedAt = status.Position, now
+		if position := p.Buffer.Position(); position != p.position {
+			if p.position, w.movedAt = position, now; p.hasPosition {
+				w.committedAt = now
+			}
 		}
-		if wait, ok := p.wait(now); ok && !p.Buffer.Closed() && !w.explains(&wait) {
-			wait.passed, wait.rank = status.Passed, len(known)
-			w.add(wait)
+		p.hasPosition = true
+	}
+	suspect, passed := m.singleOut(parts, now)
+	for _, p := range parts {
+		wait, ok := p.wait(now)
+		if !ok || p.Buffer.Closed() || w.explains(&wait) {
+			continue
 		}
+		wait.passed, wait.rank = p.Buffer.Status().Passed, len(known)
+		if wait.Reason == extension.ReasonUncommitted {
+			if wait.Batch = p != suspect; p == suspect && passed {
+				wait.Successes = extension.SuccessesAmong
+			}
+		}
+		w.add(wait)
 	}
 	for at, old := range before {
 		if found := w.found[at]; found.continues(&old) {
 			found.Since, found.Began, found.passed = old.Since, old.Began, found.passed || old.passed
 			w.found[at] = found
-		} else if old.waitsForApplication() && (found.Kind == 0 || found.Kind == old.Kind) && !w.isHeldBack(at.key) && !old.timedOut(now) {
+		} else if old.waitsForApplication() && (found.Kind == 0 || found.Kind == old.Kind) && !w.isHeldBack(at.key) && !old.timedOut(now) &&
+			!m.skippedSince(old.Began) { // a wait that an operator has ended is not a usual one
 			w.threshold.Observe(old.Began, now)
 		}
 	}
@@ -216,14 +235,15 @@ func (m *Monitor) judge(c *Found) extension.Cause {
 }
 
 // Conditions returns those that have lasted long enough to publish, in no order. A partition may have
-// one for each aspect, of which all but the first are marked as Further.
+// one for each aspect, of which all but the first are marked as Further. Remarks are among them.
 func (m *Monitor) Conditions() (lasting []extension.Condition) {
-	w := &m.conditions
+	w, waits := &m.conditions, false
 	for at, found := range w.found {
 		c, ok := m.lasting(found)
 		if !ok {
 			continue
 		}
+		waits = waits || found.waitsForApplication()
 		for a := range aspects {
 			if other, exists := w.found[slot{at.key, a}]; exists && other.rank < found.rank && !c.Further {
 				_, c.Further = m.lasting(other)
@@ -231,7 +251,7 @@ func (m *Monitor) Conditions() (lasting []extension.Condition) {
 		}
 		lasting = append(lasting, c)
 	}
-	return lasting
+	return append(lasting, m.remarks(waits)...)
 }
 
 // lasting returns a condition as it is published, and whether it is time for that.

@@ -14,17 +14,21 @@ type Liveness struct {
 	Asking    atomic.Int32 // how many calls of the application wait for a message
 	Accepting atomic.Int32 // how many calls wait for a new claim
 
-	doubts atomic.Uint32        // doubtQuiet and doubtHung; one word, so that Touch is inlined in Commit
-	hung   atomic.Pointer[Hang] // counts while doubtHung is set
+	doubts  atomic.Uint32        // one word, so that Touch is inlined in Commit
+	hung    atomic.Pointer[Hang] // counts while doubtHung is set
+	skipped atomic.Pointer[Hang] // counts while doubtSkipped is set
+
+	lostAt atomic.Int64 // Mono when a claim last ended while the application had some of its messages, or 0
 }
 
-// Any sign of life clears both.
+// Any sign of life clears all of these.
 const (
-	doubtQuiet = 1 << iota // set by the loop in every round
-	doubtHung              // a message has timed out
+	doubtQuiet   = 1 << iota // set by the loop in every round
+	doubtHung                // a message has timed out
+	doubtSkipped             // a message was skipped while the application had it
 )
 
-// Hang is a message that had timed out when its claim ended.
+// Hang is a message that had timed out when its claim ended, or that was skipped.
 type Hang struct {
 	key   lease.Key
 	at    int64
@@ -49,16 +53,42 @@ func (l *Liveness) NoteHang(h *Hang) {
 	l.doubts.Or(doubtHung)
 }
 
+// NoteSkip records that an operator has skipped a message that the application has.
+func (l *Liveness) NoteSkip(k lease.Key, offset int64, now time.Duration) {
+	l.skipped.Store(&Hang{key: k, at: offset, since: now})
+	l.doubts.Or(doubtSkipped)
+}
+
+// lostSince reports whether a claim has ended since t while the application had some of its messages.
+func (l *Liveness) lostSince(t time.Duration) bool {
+	at := time.Duration(l.lostAt.Load())
+	return at != 0 && at >= t
+}
+
+// skippedSince reports whether an operator has skipped a message since t while the application had it.
+func (l *Liveness) skippedSince(t time.Duration) bool {
+	h := l.skipped.Load()
+	return h != nil && h.since >= t
+}
+
+// unanswered returns the message that raised a doubt, or nil if the application has shown life since.
+func (l *Liveness) unanswered(doubt uint32, message *atomic.Pointer[Hang]) *Hang {
+	if l.Asking.Load() > 0 {
+		l.doubts.And(^doubt)
+	}
+	if l.doubts.Load()&doubt == 0 {
+		return nil
+	}
+	return message.Load()
+}
+
 // Problem returns ErrStalled if the application has shown no sign of life since it hung. Any goroutine
 // may call it.
 func (m *Monitor) Problem(now time.Duration) error {
-	if m.Asking.Load() > 0 {
-		m.Touch()
-	}
-	if m.doubts.Load()&doubtHung == 0 {
+	h := m.unanswered(doubtHung, &m.hung)
+	if h == nil {
 		return nil
 	}
-	h := m.hung.Load()
 	return fmt.Errorf("%w: offset %d of %s/%d, delivered %v ago, timed out, and the application has not polled since",
 		m.config.ErrStalled, h.at, h.key.Topic, h.key.Partition, (now - h.since).Round(time.Millisecond))
 }

@@ -55,6 +55,9 @@ type Monitor struct {
 	watchdog   watchdog
 	remindAt   time.Duration // Mono of the next warning that nothing is read
 	conditions conditionWatch
+
+	last         lastTaken
+	warnedOfPace bool
 }
 
 // New returns a Monitor.
@@ -63,6 +66,7 @@ func New(host Host, config Config) *Monitor { return &Monitor{host: host, config
 // Check looks for stalls. running says that Consumer.Run reads the partitions.
 func (m *Monitor) Check(parts []*Partition, running bool, now time.Duration) {
 	polled := m.config.StallTimeout > 0 && m.polled() // first: a commit from here on counts in the next round
+	m.survey(parts, now)
 	inFlight := false
 	for _, p := range parts {
 		if m.checkOldest(p, now) {
@@ -72,7 +76,7 @@ func (m *Monitor) Check(parts []*Partition, running bool, now time.Duration) {
 		if running {
 			m.checkHungHandler(p, now)
 		} else {
-			m.checkMaxInFlight(p)
+			m.checkMaxInFlight(p, now)
 		}
 	}
 	m.checkIgnored(parts, now)
@@ -88,7 +92,7 @@ func (m *Monitor) stall(p *Partition, format string, args ...any) Stall {
 // checkOldest checks the age of the oldest message in flight, counted from when it became the oldest,
 // and reports whether there is one.
 func (m *Monitor) checkOldest(p *Partition, now time.Duration) bool {
-	d, limit := p.Owner.Deliveries(), m.config.StallTimeout
+	d, limit := p.seen, m.config.StallTimeout
 	n := d.Held
 	if p.Owner.GroupPaused() { // the application may be waiting for more messages before it commits
 		n = 0
@@ -106,8 +110,8 @@ func (m *Monitor) checkOldest(p *Partition, now time.Duration) bool {
 		p.stalledSince.Store(int64(since))
 	case now >= p.quietUntil || p.at != p.warnedOf && !d.Calls:
 		p.quietUntil, p.warnedOf = now+problems.RemindEvery, p.at
-		m.host.Stalled(p, m.stall(p, "%s: offset %d is still uncommitted after %v (%d in flight); check for a hung handler or a missing Commit, "+
-			"or set StallTimeout if handlers may take this long", p, p.at, (now-since).Round(time.Second), n))
+		m.host.Stalled(p, m.stall(p, "%s: offset %d is still uncommitted after %v (%d in flight)%s; check for a hung handler or a missing Commit, "+
+			"or set StallTimeout if handlers may take this long", p, p.at, (now-since).Round(time.Second), n, m.aboutLastTaken(now)))
 	}
 	return n > 0
 }
@@ -124,9 +128,10 @@ func (m *Monitor) checkHungHandler(p *Partition, now time.Duration) {
 	}
 }
 
-// checkMaxInFlight reports a partition that is stuck at MaxInFlight.
-func (m *Monitor) checkMaxInFlight(p *Partition) {
+// checkMaxInFlight reports a partition that is stuck at MaxInFlight, or slowed by it.
+func (m *Monitor) checkMaxInFlight(p *Partition, now time.Duration) {
 	status := p.Buffer.Status()
+	m.checkCommitPace(p, status, now)
 	stuck := status.Blocked && p.full && p.fullAt == status.Position // a full partition whose offset moves is only busy
 	p.full, p.fullAt = status.Blocked, status.Position
 	unread := func() bool { _, waiting := p.Owner.Ignored(); return waiting } // false while delivery is suspended

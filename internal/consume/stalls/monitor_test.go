@@ -90,6 +90,7 @@ func newFakeHost(stallTimeout time.Duration) *fakeHost {
 }
 
 func (f *fakeHost) Deliveries() Deliveries                 { return f.deliveries }
+func (f *fakeHost) SecondSince() time.Duration             { return 0 }
 func (f *fakeHost) Ignored() (int64, bool)                 { return 0, f.unread }
 func (f *fakeHost) GroupPaused() bool                      { return f.paused }
 func (f *fakeHost) PausedLocally() bool                    { return false }

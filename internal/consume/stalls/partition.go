@@ -13,6 +13,8 @@ import (
 type Owner interface {
 	// Deliveries describes the messages that are in flight.
 	Deliveries() Deliveries
+	// SecondSince returns when the second oldest of them was delivered (Mono), or 0. It is not for Run.
+	SecondSince() time.Duration
 	// Ignored returns the number of deliveries from all partitions so far, and whether this one has
 	// messages that may be delivered while no reader is asking for any.
 	Ignored() (delivered int64, waiting bool)
@@ -33,6 +35,11 @@ type Deliveries struct {
 	Calls     bool          // each held message is a running call of Run
 	Batch     bool          // the call of Oldest has other messages too
 	Timeout   time.Duration // RunOptions.Timeout
+
+	// These are zero under Run.
+	Taken   Taken
+	Newest  time.Duration // Mono of the latest delivery
+	Awaited bool          // the application would take another message at once, as far as can be seen
 }
 
 // Partition is a partition under one claim. The caller allocates it and sets the exported fields.
@@ -42,6 +49,8 @@ type Partition struct {
 	Epoch  int64
 	Buffer *fetch.Partition
 
+	seen Deliveries // in this round
+
 	at           int64         // the oldest offset in flight as last seen
 	from         time.Duration // Mono when that offset was first seen
 	stalledSince atomic.Int64  // Mono since when a timed-out message is the oldest in flight, or 0
@@ -50,10 +59,14 @@ type Partition struct {
 	warnedOf    int64         // the offset that the last warning named
 	warnedMoved bool          // the last warning said that another member had stalled there too
 
-	position int64 // the committed offset as last seen
+	position    int64 // the committed offset as last seen
+	hasPosition bool
 
 	full   bool // it was at MaxInFlight when it was last seen
 	fullAt int64
+
+	fills    int           // see checkCommitPace
+	filledAt time.Duration // Mono when the last of them was complete
 
 	delivered int64         // the count of Owner.Ignored as last seen
 	ignored   time.Duration // Mono since when messages have been waiting unread
@@ -71,14 +84,15 @@ func (p *Partition) StalledFor(now time.Duration) time.Duration {
 	return 0
 }
 
-// HangOf returns the message of p that has exceeded StallTimeout, or nil. Any goroutine may call it.
+// HangOf is called before the messages of p are taken from the application. It returns the one that has
+// exceeded StallTimeout, or nil. Any goroutine may call it.
 func (m *Monitor) HangOf(p *Partition, now time.Duration) *Hang {
-	stalled := p.stalledSince.Load()
-	if stalled == 0 {
+	d, stalled := p.Owner.Deliveries(), p.stalledSince.Load()
+	if d.Held == 0 {
 		return nil
 	}
-	d := p.Owner.Deliveries()
-	if d.Held == 0 || now-d.Since < m.config.StallTimeout { // it has just been committed
+	m.lostAt.Store(int64(now))
+	if stalled == 0 || now-d.Since < m.config.StallTimeout { // it has just been committed
 		return nil
 	}
 	return &Hang{key: p.Key, at: d.Oldest, since: time.Duration(stalled)}

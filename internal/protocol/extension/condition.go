@@ -148,7 +148,7 @@ type Condition struct {
 	Since             int64 // Unix ms by the owner's clock
 	Attempts, Failing int
 	Full              bool
-	Batch             bool // the message only stands for a batch of several, any of which may be at fault
+	Batch             bool // the message only stands for a batch, or for several uncommitted ones, any of which may be at fault
 	Reason            string
 	Fault             forwarding.Fault // that a forwarder's reason names; only State.Conditions sets it
 	Cause             Cause
@@ -173,7 +173,7 @@ func (c Condition) Messages() int { return cmp.Or(c.Count, c.Failing, 1) }
 // Text returns the reason for display.
 func (c Condition) Text() string {
 	text := c.Reason
-	if c.Batch {
+	if c.Batch && c.Reason != ReasonUncommitted {
 		text = batchPrefix + text
 	}
 	if c.Letters > 0 {
@@ -297,19 +297,24 @@ type ConditionReport struct {
 	outline string // the body without the counts that change with every retry
 }
 
+// tier orders the entries of a report, which may not have space for all.
+func (c Condition) tier() int {
+	switch {
+	case c.isRemark():
+		return 0
+	case c.Further:
+		return 2
+	}
+	return 1
+}
+
 // NewConditionReport encodes the most serious conditions that fit. It reorders its argument.
 func NewConditionReport(conditions []Condition) ConditionReport {
 	if len(conditions) == 0 {
 		return ConditionReport{}
 	}
-	slices.SortFunc(conditions, func(a, b Condition) int {
-		switch {
-		case a.Further == b.Further:
-			return cmp.Or(cmp.Compare(a.Kind, b.Kind), compareConditionKeys(a, b), cmp.Compare(a.Cause, b.Cause))
-		case b.Further:
-			return -1
-		}
-		return 1
+	slices.SortStableFunc(conditions, func(a, b Condition) int {
+		return cmp.Or(cmp.Compare(a.tier(), b.tier()), cmp.Compare(a.Kind, b.Kind), compareConditionKeys(a, b), cmp.Compare(a.Cause, b.Cause))
 	})
 	var entries, outline []byte
 	var previous Condition

@@ -29,6 +29,7 @@ type State struct {
 	seeks      seekMarks
 
 	interrupted interruptions
+	seekTargets seekTargets
 }
 
 // Clone returns an independent copy.
@@ -37,6 +38,7 @@ func (s *State) Clone() State {
 		consuming: maps.Clone(s.consuming), strays: maps.Clone(s.strays), finished: s.finished.clone(), options: s.options.clone(),
 		conditions: maps.Clone(s.conditions), controls: s.controls.clone(), replays: s.replays, load: s.load.clone(),
 		crashes: s.crashes.clone(), seeks: s.seeks.clone(), interrupted: s.interrupted.clone(), surplus: s.surplus.clone(),
+		seekTargets: maps.Clone(s.seekTargets),
 	}
 }
 
@@ -112,6 +114,9 @@ func (s *State) Apply(w *lease.World, rec *lease.Record, events []lease.Event) {
 	}
 	if rec.Kind == lease.KindDirective || len(s.conditions) > 0 {
 		s.applyConditions(rec, events)
+	}
+	if rec.Kind == lease.KindDirective || len(s.seekTargets) > 0 {
+		s.seekTargets.apply(rec, events)
 	}
 	if progressed {
 		s.finished.record(w, rec, events)

@@ -43,6 +43,30 @@ func (s *State) SeekMark(partition lease.Key) SeekMark {
 	return whole
 }
 
+// seekTargets holds the offsets that Seeks have set, until a partition moves on from there. It is not part of a
+// checkpoint, so it serves only for warnings.
+type seekTargets map[lease.Key]int64
+
+// SoughtTo returns the offset that a Seek has set, if the partition is still there. A restoring Seek does not count.
+func (s *State) SoughtTo(partition lease.Key) (next int64, ok bool) {
+	next, ok = s.seekTargets[partition]
+	return next, ok
+}
+
+func (t *seekTargets) apply(rec *lease.Record, events []lease.Event) {
+	for i := range events {
+		switch e := &events[i]; {
+		case e.Kind == lease.Sought && !IsRestoringSeek(&rec.Directive):
+			if *t == nil {
+				*t = seekTargets{}
+			}
+			(*t)[e.Key] = e.Next
+		case e.Kind == lease.Sought, e.Kind == lease.Progressed && (*t)[e.Key] != e.Next:
+			delete(*t, e.Key)
+		}
+	}
+}
+
 func markSize(key lease.Key) int { return len(key.Topic) + 16 }
 
 func (t *seekMarks) clone() seekMarks { return seekMarks{t.floor, maps.Clone(t.keys), t.size} }

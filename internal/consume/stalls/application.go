@@ -1,0 +1,143 @@
+package stalls
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/kafka-marshal/marshal/internal/consume/fetch"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+)
+
+// Outside Run, Marshal sees only which messages the application takes and commits. The oldest uncommitted
+// one may simply wait in a buffer for a flush, while the loop hangs on a later one or in the flush itself.
+// This file works out what can be said about such an application.
+
+// Taken is the message or batch that the application took last. It is zero if that is committed, or is of
+// another partition.
+type Taken struct{ From, To int64 } // To is exclusive
+
+// lastTaken is a consumer's latest Taken. It outlasts the claim, as a hang does.
+type lastTaken struct {
+	Taken
+	p           *Partition
+	at          time.Duration // Mono when it was first seen
+	uncommitted int           // in all partitions
+}
+
+// survey looks at the messages that are in flight, for the rest of a round.
+func (m *Monitor) survey(parts []*Partition, now time.Duration) {
+	uncommitted := 0
+	for _, p := range parts {
+		before := p.seen.Taken
+		p.seen = p.Owner.Deliveries()
+		uncommitted += p.seen.Held
+		switch taken := p.seen.Taken; {
+		case taken.To != 0 && taken != before:
+			m.last = lastTaken{Taken: taken, p: p, at: now}
+		case taken.To == 0 && m.last.p == p && !p.Buffer.Closed():
+			m.last = lastTaken{}
+		}
+	}
+	if m.last.uncommitted == 0 || !m.lostSince(m.last.at) {
+		m.last.uncommitted = uncommitted
+	}
+}
+
+// lastTaken returns the remark on what the application took last, if that adds to naming the oldest
+// message. wall is the time at now.
+func (m *Monitor) lastTaken(now time.Duration, wall time.Time) (extension.Remark, bool) {
+	l := &m.last
+	if l.p == nil || l.uncommitted < 2 {
+		return extension.Remark{}, false
+	}
+	return extension.Remark{
+		Kind: extension.LastTaken, Key: l.p.Key, Offset: l.From, Last: l.To - 1, Uncommitted: l.uncommitted, Since: wall.Add(l.at - now),
+	}, true
+}
+
+// aboutLastTaken returns what to add to a log line about an uncommitted message.
+func (m *Monitor) aboutLastTaken(now time.Duration) string {
+	if r, ok := m.lastTaken(now, time.Time{}); ok {
+		return "; " + r.Text(time.Time{})
+	}
+	return ""
+}
+
+// remarks returns what there is to say about the application. waits says that it holds a partition back.
+func (m *Monitor) remarks(waits bool) (remarks []extension.Condition) {
+	w := &m.conditions
+	add := func(kind extension.RemarkKind, h *Hang) {
+		remarks = append(remarks, extension.Remark{Kind: kind, Key: h.key, Offset: h.at, Since: w.wallAtZero.Add(h.since)}.Condition())
+	}
+	hung, skipped := m.unanswered(doubtHung, &m.hung), m.unanswered(doubtSkipped, &m.skipped)
+	if hung != nil {
+		add(extension.Hung, hung)
+	}
+	if waits && skipped != nil && w.now-skipped.since >= extension.MinStall {
+		add(extension.StuckAfterSkip, skipped)
+	}
+	if r, ok := m.lastTaken(0, w.wallAtZero); ok && (hung != nil || waits && w.now-m.last.at >= extension.MinStall) {
+		remarks = append(remarks, r.Condition())
+	}
+	return remarks
+}
+
+// companyShare is the part of a message's age that another message must have reached to be as much in doubt.
+const companyShare = 4
+
+// singleOut returns the partition whose oldest message stands out from all that are in flight, or nil. Either
+// it is the only one, or later messages have passed it and those that are left are much younger.
+func (m *Monitor) singleOut(parts []*Partition, now time.Duration) (oldest *Partition, passed bool) {
+	held, next := 0, now // when the second oldest was delivered
+	for _, p := range parts {
+		if p.seen.Held == 0 {
+			continue
+		}
+		held += p.seen.Held
+		if oldest != nil {
+			next = min(next, max(p.seen.Since, oldest.seen.Since))
+		}
+		if oldest == nil || p.seen.Since < oldest.seen.Since {
+			oldest = p
+		}
+	}
+	if oldest == nil || oldest.seen.Calls {
+		return nil, false
+	}
+	// The application may still hang on a message that is no longer in flight, or in a flush that included it.
+	since, committedAt := oldest.seen.Since, m.conditions.committedAt
+	age := now - since
+	if age < extension.MinStall || m.skippedSince(since) || m.lostSince(min(since, committedAt)) {
+		return nil, false
+	}
+	if oldest.seen.Held > 1 {
+		next = min(next, cmp.Or(oldest.Owner.SecondSince(), now))
+	}
+	passed = oldest.Buffer.Status().Passed || now-committedAt < age/2
+	if held == 1 || passed && now-next < age/companyShare {
+		return oldest, passed
+	}
+	return nil, false
+}
+
+// fillsBeforeWarning is how often a partition must wait for a commit of its whole window before it is reported.
+const fillsBeforeWarning = 3
+
+// checkCommitPace warns once if MaxInFlight limits an application that commits many messages at a time. Such an
+// application takes a whole window quickly, and then waits for more. One with a slow handler commits as it goes,
+// so that its window is refilled bit by bit.
+func (m *Monitor) checkCommitPace(p *Partition, status fetch.Status, now time.Duration) {
+	d := p.seen
+	switch {
+	case status.Lag == 0:
+		p.fills = 0
+	case status.Blocked && d.Awaited && d.Held > 1 && 2*d.Held > status.Taken && d.Since > p.filledAt && now-d.Newest > d.Newest-d.Since:
+		p.fills, p.filledAt = p.fills+1, d.Newest
+	}
+	if p.fills >= fillsBeforeWarning && !m.warnedOfPace {
+		m.warnedOfPace = true
+		m.host.Warn(fmt.Sprintf("MaxInFlight limits how fast %s is read: the application takes %d messages, and then waits for more until it "+
+			"commits them; raise ConsumerOptions.MaxInFlight, or commit more often", p, status.Taken))
+	}
+}

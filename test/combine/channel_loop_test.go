@@ -1,0 +1,207 @@
+package combine
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/sirupsen/logrus"
+	"github.com/stretchr/testify/assert"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+// loopPlan is a scenario of TestOperatorWhoFollowsWhySkipsNoGoodMessage, generated from a random seed.
+//
+// A flush of a single message never hangs, because nothing could tell that from a bad message.
+type loopPlan struct {
+	Workers, Readers, Partitions int
+	Fetch                        bool // FetchMessage instead of the channel
+	FlushSize                    int  // 1 commits each message
+	FlushEvery                   time.Duration
+	OwnBuffers                   bool // each reader flushes its own messages
+	Handling, Gap                time.Duration
+	Messages, HangAt             int
+	InFlush                      bool // the first flush after HangAt hangs, instead of that message
+	HeedsContext                 bool
+	StallTimeout                 time.Duration
+}
+
+func newLoopPlan(seed uint64) loopPlan {
+	r := rand.New(rand.NewPCG(seed, 118))
+	p := loopPlan{
+		Workers: pick(r, 1, 1, 2, 4), Readers: pick(r, 1, logUniform(r, 2, 32)), Partitions: logUniform(r, 1, 50), Fetch: oneIn(r, 3),
+		FlushSize: pick(r, 1, logUniform(r, 2, 1000), logUniform(r, 2, 20)), FlushEvery: logUniform(r, 100*ms, 30*time.Second),
+		Handling: logUniform(r, ms/100, 300*ms), Gap: pick(r, 0, logUniform(r, ms, 2*time.Second)), Messages: logUniform(r, 5, 300),
+		HeedsContext: oneIn(r, 2),
+	}
+	p.Messages = min(p.Messages, int(time.Minute/max(p.Gap, p.Handling)))
+	p.HangAt, p.InFlush = r.IntN(p.Messages), p.FlushSize > 1 && oneIn(r, 3)
+	p.OwnBuffers = p.Readers > 1 && oneIn(r, 3)
+	p.StallTimeout = pick(r, 0, 2*p.FlushEvery+logUniform(r, 2*time.Second, time.Minute))
+	return p
+}
+
+// loopBuffer holds messages until its next flush.
+type loopBuffer struct {
+	turn     chan struct{} // a lock that the fake clock can wait for
+	messages []*marshal.Message
+}
+
+// loopWorker runs a plan's application on one consumer.
+type loopWorker struct {
+	loopPlan
+	ctx context.Context
+}
+
+// add buffers a message, and flushes if the buffer is full or msg is nil.
+func (w loopWorker) add(b *loopBuffer, msg *marshal.Message) {
+	b.turn <- struct{}{}
+	defer func() { <-b.turn }()
+	if msg != nil {
+		if b.messages = append(b.messages, msg); len(b.messages) < w.FlushSize {
+			return
+		}
+	}
+	if len(b.messages) > 1 && slices.ContainsFunc(b.messages, func(m *marshal.Message) bool { return string(m.Value) == "late" }) {
+		<-w.ctx.Done()
+	}
+	for _, m := range b.messages {
+		_ = m.Commit() // this fails if the partition has moved
+	}
+	b.messages = nil
+}
+
+// take returns the next message, or nil when the reader's next flush is due.
+func (w loopWorker) take(c *marshal.Consumer, due time.Time) (msg *marshal.Message) {
+	ctx, cancel := context.WithDeadline(w.ctx, due)
+	defer cancel()
+	if w.Fetch {
+		msg, _ = c.FetchMessage(ctx)
+		return msg
+	}
+	select {
+	case msg = <-c.ConsumeChannel():
+	case <-ctx.Done():
+	}
+	return msg
+}
+
+func (w loopWorker) read(c *marshal.Consumer, b *loopBuffer) {
+	for due := time.Now(); w.ctx.Err() == nil; {
+		switch msg := w.take(c, due); {
+		case msg == nil:
+			w.add(b, nil)
+			due = time.Now().Add(w.FlushEvery)
+		case string(msg.Value) != "bad":
+			_ = sleep(w.ctx, w.Handling)
+			w.add(b, msg)
+		case w.HeedsContext:
+			select {
+			case <-msg.Context().Done():
+			case <-w.ctx.Done():
+			}
+		default:
+			<-w.ctx.Done()
+		}
+	}
+}
+
+func (w loopWorker) start(t *testing.T, broker *testutil.Cluster, client string, running *sync.WaitGroup) *marshal.Marshaler {
+	logger := logrus.New()
+	logger.Out = io.Discard
+	m, err := marshal.NewMarshaler(client, "g", broker.Addrs(), marshal.WithSaramaConfig(memnet.Configure(t, nil)), marshal.WithLogger(logger))
+	must(t, err)
+	t.Cleanup(m.Terminate)
+	c, err := m.NewConsumer([]string{"t"}, marshal.ConsumerOptions{StallTimeout: w.StallTimeout, MaxWait: 5 * time.Second})
+	must(t, err)
+	var b *loopBuffer
+	for range w.Readers {
+		if b == nil || w.OwnBuffers {
+			b = &loopBuffer{turn: make(chan struct{}, 1)}
+		}
+		running.Add(1)
+		go func(b *loopBuffer) { defer running.Done(); w.read(c, b) }(b)
+	}
+	return m
+}
+
+// produce writes the plan's messages, and returns the place of the bad one as in "offset 3 of t/1".
+func (p loopPlan) produce(t *testing.T, r *rand.Rand, broker *testutil.Cluster) (bad string) {
+	for i := range p.Messages {
+		value, partition := "good", int32(r.IntN(p.Partitions))
+		if p.InFlush && i >= p.HangAt {
+			value = "late"
+		} else if i == p.HangAt {
+			value = "bad"
+		}
+		offset, err := broker.Produce("t", partition, testutil.Text(value))
+		assert.NoError(t, err)
+		if value == "bad" {
+			bad = fmt.Sprintf("offset %d of t/%d", offset, partition)
+		}
+		time.Sleep(p.Gap)
+	}
+	return bad
+}
+
+func TestOperatorWhoFollowsWhySkipsNoGoodMessage(t *testing.T) {
+	for i := range seedsToRun() {
+		seed := *firstSeed + i
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			t.Parallel()
+			bubble(t, func(t *testing.T) { playLoopPlan(t, seed) })
+		})
+	}
+}
+
+func playLoopPlan(t *testing.T, seed uint64) {
+	p, r := newLoopPlan(seed), rand.New(rand.NewPCG(seed, 1))
+	broker := testutil.NewCluster(t, testutil.WithTopic("t", int32(p.Partitions)))
+	ctx, stop := context.WithCancel(bg)
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer stop()
+	var admin *marshal.Admin
+	for i := range p.Workers {
+		admin = loopWorker{p, ctx}.start(t, broker, fmt.Sprint("w", i), &running).Admin()
+	}
+	time.Sleep(5 * time.Second)
+	produced := make(chan string, 1)
+	running.Go(func() { produced <- p.produce(t, r, broker) })
+
+	var skipped []string
+	var said strings.Builder
+	for end := time.Now().Add(3 * time.Minute); time.Now().Before(end); time.Sleep(2 * time.Second) {
+		state, err := admin.State(ctx, "g")
+		must(t, err)
+		for _, problem := range state.Problems {
+			place := fmt.Sprintf("offset %d of t/%d", problem.Offset, problem.Partition)
+			if said.WriteString(problem.Text + "\n"); problem.Code == "stalled" {
+				said.WriteString(place + ",\n")
+			}
+			if strings.HasPrefix(problem.Command, "marshal skip") {
+				_, err := admin.Skip(ctx, "g", "t", problem.Partition, problem.Offset, noOptions)
+				must(t, err)
+				skipped = append(skipped, place)
+			}
+		}
+	}
+	bad := <-produced
+	t.Logf("%+v: skipped %q", p, skipped)
+	assert.Subset(t, []string{bad}, skipped, "a good message was skipped")
+	if p.Readers == 1 && !p.InFlush {
+		assert.True(t, strings.Contains(said.String(), bad+","), "why never named %s", bad)
+	}
+	if p.Workers == 1 && p.FlushSize == 1 && p.StallTimeout == 0 {
+		assert.Contains(t, skipped, bad, "nothing else is in flight for long")
+	}
+}

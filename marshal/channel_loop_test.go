@@ -220,6 +220,7 @@ func TestWrongSkipsDoNotHangMoreWorkers(t *testing.T) {
 			time.Sleep(10 * time.Second)
 		}
 		assert.Len(t, f.hungWorkers(), 2)
+		assert.Contains(t, f.run("why"), "skip it first, or it will hang the next owner")
 
 		var warned []string
 		for _, p := range f.problems("hung_member") {

@@ -354,3 +354,17 @@ func TestWindowDoesNotAllocateInSteadyUse(t *testing.T) {
 		})
 	}
 }
+
+func TestSecondPendingPassesFinishedOffsets(t *testing.T) {
+	w := New(3, 10)
+	for _, offset := range []int64{3, 4, 7, 8} {
+		w.Add(offset)
+	}
+	w.Done(4)
+	assert.EqualValues(t, 7, w.SecondPending())
+	assert.True(t, w.IsPending(7))
+	assert.False(t, w.IsPending(4))
+	w.Done(7)
+	w.Done(8)
+	assert.EqualValues(t, 9, w.SecondPending())
+}

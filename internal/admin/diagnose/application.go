@@ -42,37 +42,48 @@ func (g *Group) addRemarks(p *Problem, s sharing) {
 		if len(s.owners()) > 1 {
 			where = "on " + owner.Client + ", "
 		}
-		for _, r := range g.reports.Remarks[owner.ID] {
-			switch r.Kind {
-			case extension.LastTaken:
-				p.Text += "; " + where + r.Text(g.now)
-				if p.Severity != Info {
-					p.Command = peek(r.Key, r.Offset)
-				}
-			case extension.StuckAfterSkip:
-				p.Text += "; " + where + r.Text(g.now)
-				p.Severity, p.Advice = Error, restartAdvice
-			}
+		skip, stuck := g.remark(owner, extension.StuckAfterSkip)
+		if stuck {
+			p.Text += "; " + where + skip.Text(g.now)
+			p.Severity, p.Advice, p.Command = Error, restartAdvice, ""
+		}
+		last, known := g.remark(owner, extension.LastTaken)
+		if !known {
+			continue
+		}
+		p.Text += "; " + where + last.Text(g.now)
+		if stuck {
+			p.Advice += " If one of those is the bad one, skip it first, or it will hang the next owner."
+		}
+		if p.Severity != Info {
+			p.Command = peek(last.Key, last.Offset)
 		}
 	}
 }
 
+// remark returns a member's remark of one kind, if it has made one.
+func (g *Group) remark(in *lease.Instance, kind extension.RemarkKind) (extension.Remark, bool) {
+	for _, r := range g.reports.Remarks[in.ID] {
+		if r.Kind == kind {
+			return r, true
+		}
+	}
+	return extension.Remark{}, false
+}
+
 // hung reports a member whose own Healthy says that its application hangs.
 func (g *Group) hung(in *lease.Instance) Problem {
-	remarks := g.reports.Remarks[in.ID]
-	i := slices.IndexFunc(remarks, func(r extension.Remark) bool { return r.Kind == extension.Hung })
-	if i < 0 {
+	hang, hangs := g.remark(in, extension.Hung)
+	if !hangs {
 		return Problem{}
 	}
 	p := Problem{
-		Code: "hung_member", Severity: Warning, Text: fmt.Sprintf("%s hangs: %s", in.Client, remarks[i].Text(g.now)),
+		Code: "hung_member", Severity: Warning, Text: fmt.Sprintf("%s hangs: %s", in.Client, hang.Text(g.now)),
 		Advice: "It cannot take over from another member while it hangs. Take a goroutine dump, then restart the worker. " +
 			"A liveness probe on LivenessHandler restarts it for you.",
 	}
-	for _, r := range remarks {
-		if r.Kind == extension.LastTaken {
-			p.Text += "; " + r.Text(g.now)
-		}
+	if last, known := g.remark(in, extension.LastTaken); known {
+		p.Text += "; " + last.Text(g.now)
 	}
 	return p
 }
@@ -87,10 +98,9 @@ func (g *Group) skipNotes(k lease.Key, offset, committed int64) (notes []string)
 		notes = append(notes, fmt.Sprintf("Unfinished messages below offset %d are still processed.", offset))
 	}
 	if len(doubtful) > 0 {
-		for _, r := range g.reports.Remarks[doubtful[0].owner.ID] {
-			if r.Kind == extension.LastTaken && (r.Key != k || offset < r.Offset || offset > r.Last) {
-				notes = append(notes, "This message may only be waiting for a commit: "+r.Text(g.now)+".")
-			}
+		last, known := g.remark(doubtful[0].owner, extension.LastTaken)
+		if known && (last.Key != k || offset < last.Offset || offset > last.Last) {
+			notes = append(notes, "This message may only be waiting for a commit: "+last.Text(g.now)+".")
 		}
 	}
 	if sharing(g.reported[k]).has(func(r *report) bool { return r.Reason == extension.ReasonUncommitted }) {

@@ -215,6 +215,7 @@ func TestWrongSkipsDoNotHangMoreWorkers(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		f.send(0, append(good(18), "bad")...)
 		time.Sleep(15 * time.Second)
+		f.send(0, "good") // only a message that waits shows that a channel's reader is stuck
 		for offset := 14; offset < 16; offset++ {
 			f.run("skip -topic t -partition 0 -offset %d", offset)
 			time.Sleep(10 * time.Second)
@@ -285,6 +286,50 @@ func TestSkipEndsTheContextOfItsMessageAlone(t *testing.T) {
 		for offset, want := range []error{nil, nil, marshal.ErrSkipped, nil} {
 			assert.Equal(t, want, context.Cause(<-contexts), offset)
 		}
+
+		f.send(0, "bad")
+		f.run("skip -topic t -partition 0 -offset 4")
+		time.Sleep(10 * time.Second)
+		assert.NotContains(t, f.run("why"), "Restart", "the loop is waiting for another message")
+	})
+}
+
+func TestSkipEndsTheContextOfABatchOnlyIfItHasNoOtherMessage(t *testing.T) {
+	for size, want := range map[int]error{1: marshal.ErrSkipped, 2: nil} {
+		simulate(t, func(t *testing.T) {
+			f, contexts := newLoopFleet(t, testutil.WithTopic("t", 1)), make(chan context.Context, 1)
+			f.read = func(ctx context.Context, c *marshal.Consumer, _ func(*marshal.Message)) {
+				for b := range c.Batches(ctx) {
+					contexts <- b.Context()
+				}
+			}
+			_, err := f.Fill("t", 0, size, 10)
+			require.NoError(t, err)
+			f.start("a", marshal.ConsumerOptions{}, nil)
+			ctx := <-contexts
+			f.run("skip -topic t -partition 0 -offset 0")
+			assert.Equal(t, want, context.Cause(ctx))
+		})
+	}
+}
+
+func TestWhyDoesNotBlameTheBufferOfAQuietPartition(t *testing.T) {
+	inEachReading(t, 2, func(t *testing.T, f *loopFleet) {
+		f.start("a", marshal.ConsumerOptions{}, func(msg *marshal.Message) {
+			switch string(msg.Value) {
+			case "bad":
+				<-t.Context().Done()
+			case "good":
+				assert.NoError(t, msg.Commit())
+			}
+		})
+		f.send(0, "buffered")
+		time.Sleep(55 * time.Second)
+		f.send(1, "good", "bad")
+		time.Sleep(10 * time.Second)
+		why := f.run("why")
+		assert.Contains(t, why, "ERROR stalled: t/0")
+		assert.NotContains(t, why, "marshal skip")
 	})
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -91,6 +92,12 @@ func TestSilentBrokerDoesNotSlowWhyOrThePage(t *testing.T) {
 			time.Sleep(2 * time.Second)
 			page := f.adminAt(f.Addrs()[0])
 			f.Faults().Add(testutil.Fault{Nodes: silent, Do: testutil.DelayRequests})
+			var unhurried sync.WaitGroup
+			unhurried.Go(func() { _, _ = page.State(t.Context(), "orders") })
+			time.Sleep(time.Millisecond)
+			_, err := page.State(testenv.Within(t, 80*time.Millisecond), "orders")
+			assert.NoError(t, err, "it must not wait for all of the other call's check")
+			unhurried.Wait()
 			for range 8 {
 				began := time.Now()
 				_, err := page.State(t.Context(), "orders")

@@ -60,7 +60,7 @@ func TestBatchAccessorsMatchItsMessages(t *testing.T) {
 				assert.Equal(t, m.Partition, batch.Partition())
 				assert.Equal(t, m.Token(), batch.Token())
 			}
-			assert.Equal(t, batch.Messages[0].Context(), batch.Context())
+			assert.NoError(t, batch.Context().Err())
 			require.NoError(t, batch.Messages[3].Commit(), "one message can be committed before its batch")
 			require.NoError(t, batch.Commit())
 			at, _ := c.Position(batch.Topic(), batch.Partition())

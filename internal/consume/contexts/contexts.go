@@ -20,9 +20,9 @@ type Set struct {
 
 	mu        sync.Mutex
 	skipped   map[int64]context.Context // each has ended, and only holds the cause
-	channels  map[int64]weakChannel     // those that are open
-	pruneAt   int                       // the length of channels at which collected ones are removed
-	callbacks map[*func()]int64         // the offset that each waits for
+	channels  map[int64]weakChannel
+	pruneAt   int               // the length of channels at which collected ones are removed
+	callbacks map[*func()]int64 // the offset that each waits for
 }
 
 // minPrune is the lowest value of Set.pruneAt.
@@ -67,11 +67,8 @@ func (s *Set) state(offset int64) context.Context {
 // notifyAndUnlock closes the channels and runs the callbacks of the messages that have ended.
 func (s *Set) notifyAndUnlock(ended func(offset int64) bool) {
 	for offset, held := range s.channels {
-		if ended(offset) {
-			delete(s.channels, offset)
-			if done := held.get(); done != nil {
-				close(done)
-			}
+		if done := held.get(); done != nil && ended(offset) && !isClosed(done) {
+			close(done)
 		}
 	}
 	var due []func()
@@ -84,6 +81,15 @@ func (s *Set) notifyAndUnlock(ended func(offset int64) bool) {
 	s.mu.Unlock()
 	for _, f := range due { // each asks for the error, which takes the lock
 		f()
+	}
+}
+
+func isClosed(done <-chan struct{}) bool {
+	select {
+	case <-done:
+		return true
+	default:
+		return false
 	}
 }
 
@@ -112,11 +118,11 @@ func (m message) Done() <-chan struct{} {
 	s := m.set
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if state := s.state(m.offset); state.Err() != nil {
-		return state.Done()
-	}
 	if done := s.channels[m.offset].get(); done != nil {
 		return done
+	}
+	if state := s.state(m.offset); state.Err() != nil {
+		return state.Done()
 	}
 	if len(s.channels) >= s.pruneAt {
 		open := map[int64]weakChannel{} // a new map, because a map never shrinks
@@ -133,7 +139,7 @@ func (m message) Done() <-chan struct{} {
 }
 
 // AfterFunc lets package context derive a context without a goroutine, and end it before the call that
-// ends this one returns.
+// ends this one returns. A context.WithValue in between hides this method.
 func (m message) AfterFunc(f func()) (stop func() bool) {
 	s := m.set
 	s.mu.Lock()

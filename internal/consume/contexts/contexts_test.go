@@ -12,15 +12,6 @@ import (
 
 var errSkipped, errLost = errors.New("skipped"), errors.New("lost")
 
-func isClosed(done <-chan struct{}) bool {
-	select {
-	case <-done:
-		return true
-	default:
-		return false
-	}
-}
-
 func TestSkipEndsOneContextAndTheClaimEndsAll(t *testing.T) {
 	var s Set
 	_, end := s.Init()
@@ -65,8 +56,8 @@ func TestSetKeepsOnlyTheChannelsThatAreInUse(t *testing.T) {
 	assert.Less(t, len(s.channels), 5000)
 	assert.Empty(t, s.callbacks)
 	s.mu.Unlock()
-	assert.Equal(t, kept, s.Of(0).Done())
 	end(errLost)
+	assert.Equal(t, kept, s.Of(0).Done())
 	assert.True(t, isClosed(kept))
 	waiter.Wait()
 }

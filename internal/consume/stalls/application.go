@@ -28,10 +28,12 @@ type lastTaken struct {
 // survey looks at the messages that are in flight, for the rest of a round.
 func (m *Monitor) survey(parts []*Partition, now time.Duration) {
 	uncommitted := 0
+	m.awaited = false
 	for _, p := range parts {
 		before := p.seen.Taken
 		p.seen = p.Owner.Deliveries()
 		uncommitted += p.seen.Held
+		m.awaited = m.awaited || p.seen.Awaited
 		switch taken := p.seen.Taken; {
 		case taken.To != 0 && taken != before:
 			m.last = lastTaken{Taken: taken, p: p, at: now}
@@ -74,7 +76,7 @@ func (m *Monitor) remarks(waits bool) (remarks []extension.Condition) {
 	if hung != nil {
 		add(extension.Hung, hung)
 	}
-	if waits && skipped != nil && w.now-skipped.since >= extension.MinStall {
+	if waits && skipped != nil && !m.awaited && w.now-skipped.since >= extension.MinStall {
 		add(extension.StuckAfterSkip, skipped)
 	}
 	if r, ok := m.lastTaken(0, w.wallAtZero); ok && (hung != nil || waits && w.now-m.last.at >= extension.MinStall) {
@@ -87,7 +89,7 @@ func (m *Monitor) remarks(waits bool) (remarks []extension.Condition) {
 const companyShare = 4
 
 // singleOut returns the partition whose oldest message stands out from all that are in flight, or nil. Either
-// it is the only one, or later messages have passed it and those that are left are much younger.
+// it is the only one, or later messages have passed it and keep coming, and those in flight are much younger.
 func (m *Monitor) singleOut(parts []*Partition, now time.Duration) (oldest *Partition, passed bool) {
 	held, next := 0, now // when the second oldest was delivered
 	for _, p := range parts {
@@ -115,7 +117,8 @@ func (m *Monitor) singleOut(parts []*Partition, now time.Duration) (oldest *Part
 		next = min(next, cmp.Or(oldest.Owner.SecondSince(), now))
 	}
 	passed = oldest.Buffer.Status().Passed || now-committedAt < age/2
-	if held == 1 || passed && now-next < age/companyShare {
+	stopped := m.last.p != nil && now-m.last.at >= extension.MinStall // so it may hang on the last one
+	if held == 1 || passed && now-next < age/companyShare && !stopped {
 		return oldest, passed
 	}
 	return nil, false
@@ -138,6 +141,6 @@ func (m *Monitor) checkCommitPace(p *Partition, status fetch.Status, now time.Du
 	if p.fills >= fillsBeforeWarning && !m.warnedOfPace {
 		m.warnedOfPace = true
 		m.host.Warn(fmt.Sprintf("MaxInFlight limits how fast %s is read: the application takes %d messages, and then waits for more until it "+
-			"commits them; raise ConsumerOptions.MaxInFlight, or commit more often", p, status.Taken))
+			"commits them; unless it needs that time to process them, raise ConsumerOptions.MaxInFlight or commit more often", p, status.Taken))
 	}
 }

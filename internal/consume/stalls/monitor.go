@@ -57,6 +57,7 @@ type Monitor struct {
 	conditions conditionWatch
 
 	last         lastTaken
+	awaited      bool // a reader may be waiting for a message
 	warnedOfPace bool
 }
 

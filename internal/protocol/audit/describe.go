@@ -219,7 +219,11 @@ func describeConditions(body string) string {
 	}
 	var parts []string
 	for _, c := range conditions[:min(maxListed, len(conditions))] {
-		parts = append(parts, fmt.Sprintf("%s %v at offset %d", keyName(c.Key), c.Kind, c.Offset))
+		if c.IsRemark() {
+			parts = append(parts, fmt.Sprintf("%s offset %d (%q)", keyName(c.Key), c.Offset, c.Reason))
+		} else {
+			parts = append(parts, fmt.Sprintf("%s %v at offset %d", keyName(c.Key), c.Kind, c.Offset))
+		}
 	}
 	return " reports " + list(parts, len(conditions)+omitted)
 }

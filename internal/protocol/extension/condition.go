@@ -300,7 +300,7 @@ type ConditionReport struct {
 // tier orders the entries of a report, which may not have space for all.
 func (c Condition) tier() int {
 	switch {
-	case c.isRemark():
+	case c.IsRemark():
 		return 0
 	case c.Further:
 		return 2

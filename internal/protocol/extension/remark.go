@@ -55,14 +55,15 @@ func (r Remark) Condition() Condition {
 	return c
 }
 
-func (c Condition) isRemark() bool { return c.Epoch == remarkEpoch }
+// IsRemark reports whether c stands for a Remark.
+func (c Condition) IsRemark() bool { return c.Epoch == remarkEpoch }
 
 // Remarks returns what a member reports about its application.
 func (s *State) Remarks(id lease.InstanceID) (remarks []Remark) {
 	conditions, _ := DecodeConditions(s.conditions[id].body)
 	for _, c := range conditions {
 		for _, kind := range []RemarkKind{LastTaken, StuckAfterSkip, Hung} {
-			if rest, found := strings.CutPrefix(c.Reason, string(kind)); found && c.isRemark() {
+			if rest, found := strings.CutPrefix(c.Reason, string(kind)); found && c.IsRemark() {
 				r := Remark{Kind: kind, Key: c.Key, Offset: c.Offset, Last: c.Offset, Uncommitted: c.Failing, Since: time.UnixMilli(c.Since)}
 				_, _ = fmt.Sscanf(rest, batchSuffix, &r.Last) // only a batch has it
 				remarks = append(remarks, r)

@@ -222,6 +222,7 @@ func TestWrongSkipsDoNotHangMoreWorkers(t *testing.T) {
 		}
 		assert.Len(t, f.hungWorkers(), 2)
 		assert.Contains(t, f.run("why"), "skip it first, or it will hang the next owner")
+		assert.Contains(t, f.run("why"), "If one of its messages is bad, skip that first", "the owner is hung, too")
 
 		var warned []string
 		for _, p := range f.problems("hung_member") {
@@ -311,6 +312,57 @@ func TestSkipEndsTheContextOfABatchOnlyIfItHasNoOtherMessage(t *testing.T) {
 			assert.Equal(t, want, context.Cause(ctx))
 		})
 	}
+}
+
+func TestWhyKeepsNamingABadMessageBesideSlowHandlers(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newLoopFleet(t, testutil.WithTopic("t", 2))
+		f.read = func(ctx context.Context, c *marshal.Consumer, handle func(*marshal.Message)) {
+			var other sync.WaitGroup
+			defer other.Wait()
+			other.Go(func() { readings["channel"](ctx, c, handle) })
+			readings["channel"](ctx, c, handle)
+		}
+		f.start("a", marshal.ConsumerOptions{}, func(msg *marshal.Message) {
+			var done <-chan time.Time
+			if string(msg.Value) == "good" {
+				done = time.After(10 * time.Second)
+			}
+			select {
+			case <-done:
+				assert.NoError(t, msg.Commit())
+			case <-t.Context().Done():
+			}
+		})
+		f.send(0, "bad")
+		f.send(1, good(30)...)
+		time.Sleep(2 * time.Minute)
+		for range 10 {
+			assert.Contains(t, f.run("why"), "marshal skip -group orders -topic t -partition 0 -offset 0")
+			time.Sleep(3 * time.Second)
+		}
+	})
+}
+
+func TestWhyForgetsTheLastMessageOfALostPartitionOnceAnotherIsTaken(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newLoopFleet(t, testutil.WithTopic("t", 2))
+		f.start("a", marshal.ConsumerOptions{}, func(msg *marshal.Message) {
+			if string(msg.Value) == "good" {
+				assert.NoError(t, msg.Commit())
+			}
+		})
+		f.send(0, "bad")
+		time.Sleep(5 * time.Second)
+		f.send(1, "slow")
+		time.Sleep(5 * time.Second)
+		f.run("seek -topic t -partition 1 -latest")
+		time.Sleep(5 * time.Second)
+		assert.Contains(t, f.run("why"), "last took offset 0 of t/1")
+		f.send(0, "good")
+		time.Sleep(time.Minute)
+		assert.NotContains(t, f.run("why"), "last took")
+	})
 }
 
 func TestWhyDoesNotBlameTheBufferOfAQuietPartition(t *testing.T) {

@@ -79,8 +79,11 @@ func (g *Group) hung(in *lease.Instance) Problem {
 	}
 	p := Problem{
 		Code: "hung_member", Severity: Warning, Text: fmt.Sprintf("%s hangs: %s", in.Client, hang.Text(g.now)),
-		Advice: "It cannot take over from another member while it hangs. Take a goroutine dump, then restart the worker. " +
-			"A liveness probe on LivenessHandler restarts it for you.",
+		Advice: "While it hangs, it cannot take over from another member. Take a goroutine dump, and restart the worker if it is stuck, " +
+			"as a liveness probe on LivenessHandler would.",
+	}
+	if g.stalled[in.ID] != nil {
+		p.Advice += " If one of its messages is bad, skip that first, or it will hang the next owner."
 	}
 	if last, known := g.remark(in, extension.LastTaken); known {
 		p.Text += "; " + last.Text(g.now)

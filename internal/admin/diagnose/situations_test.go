@@ -186,7 +186,7 @@ func situations() []situation {
 			marshal peek -topic orders -partition 1 -offset 18`},
 		{"hung member", remarking(extension.Hung), `
 			warning hung_member: a hangs: offset 18 of orders/1, delivered 40s ago, timed out, and the application has not polled since
-			It cannot take over from another member while it hangs. Take a goroutine dump, then restart the worker. A liveness probe on LivenessHandler restarts it for you.`},
+			While it hangs, it cannot take over from another member. Take a goroutine dump, and restart the worker if it is stuck, as a liveness probe on LivenessHandler would.`},
 		{"retrying", reporting("retrying", ""), `
 			error retrying: offset 7 has been retried for 1m0s (attempt 3)
 			The owner's log has the error. If the message may stay unprocessed, skip it.

@@ -37,7 +37,7 @@ func (m *Monitor) survey(parts []*Partition, now time.Duration) {
 		switch taken := p.seen.Taken; {
 		case taken.To != 0 && taken != before:
 			m.last = lastTaken{Taken: taken, p: p, at: now}
-		case taken.To == 0 && m.last.p == p && !p.Buffer.Closed():
+		case taken.To == 0 && (p.seen.Latest || m.last.p == p) && !p.Buffer.Closed():
 			m.last = lastTaken{}
 		}
 	}
@@ -117,7 +117,7 @@ func (m *Monitor) singleOut(parts []*Partition, now time.Duration) (oldest *Part
 		next = min(next, cmp.Or(oldest.Owner.SecondSince(), now))
 	}
 	passed = oldest.Buffer.Status().Passed || now-committedAt < age/2
-	stopped := m.last.p != nil && now-m.last.at >= extension.MinStall // so it may hang on the last one
+	stopped := m.last.p != nil && now-m.last.at >= m.conditions.threshold.At(now) // so it may hang on the last one
 	if held == 1 || passed && now-next < age/companyShare && !stopped {
 		return oldest, passed
 	}

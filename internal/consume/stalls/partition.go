@@ -38,6 +38,7 @@ type Deliveries struct {
 
 	// These are zero under Run.
 	Taken   Taken
+	Latest  bool          // the application took its last message from this partition
 	Newest  time.Duration // Mono of the latest delivery
 	Awaited bool          // the application would take another message at once, as far as can be seen
 }

@@ -94,11 +94,12 @@ func TestRunBatchWarnsOnceWhenALimitKeepsBatchesSmall(t *testing.T) {
 	}
 }
 
-// These cases take seconds, so they run only with LONG_TESTS=1.
+// These cases take seconds, so they run only with LONG_TESTS=1. Each lifts the other limits. Under the
+// defaults, these rows reach MaxInFlight and MaxBufferedBytes almost together, and the warning may name either.
 func TestRunBatchWarnsWhenALimitShrinksVeryLargeBatches(t *testing.T) {
 	rows := marshal.BatchOptions{Size: 100_000, Wait: 5 * time.Second}
 	for advice, s := range rounds.Cases(t, map[string]batchBacklog{
-		"raise ConsumerOptions.MaxInFlight":      {partitions: 6, rows: 70_000, rowSize: 200, batch: rows},
+		"raise ConsumerOptions.MaxInFlight":      {partitions: 6, rows: 70_000, rowSize: 200, batch: rows, consumer: marshal.ConsumerOptions{MaxBufferedBytes: 1 << 30}},
 		"raise ConsumerOptions.MaxBufferedBytes": {partitions: 6, rows: 70_000, rowSize: 200, batch: rows, consumer: marshal.ConsumerOptions{MaxInFlight: 200_000}},
 		"use more partitions or OrderByPartition": {
 			partitions: 1, rows: 1_100_000, batch: marshal.BatchOptions{Size: 300_000, Wait: 5 * time.Second},

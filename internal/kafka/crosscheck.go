@@ -34,11 +34,8 @@ func (c *Client) CrossCheck(ctx context.Context, topics ...string) (outdated boo
 func (c *Client) crossCheck(ctx context.Context, topics []string, patient bool) (outdated, witnessed bool) {
 	ctx, done := c.Hold(OnDelay(ctx, func(error) {})) // the caller does not depend on these brokers
 	defer done()
-	if deadline, ok := ctx.Deadline(); ok {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
-		defer cancel()
-	}
+	ctx, cancel := withHalfTheTime(ctx)
+	defer cancel()
 	home := c.cachedView(topics)
 	var dissenting []view
 	witnesses := c.witnesses(home)
@@ -66,6 +63,15 @@ func (c *Client) crossCheck(ctx context.Context, topics []string, patient bool) 
 		}
 	}
 	return c.cacheDiffers(home, topics), len(witnesses) == 0
+}
+
+// withHalfTheTime halves the time that ctx has left, so that the caller's own request can still follow a check.
+func withHalfTheTime(ctx context.Context) (context.Context, context.CancelFunc) {
+	deadline, ok := ctx.Deadline()
+	if !ok {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(ctx, time.Until(deadline)/2)
 }
 
 // ConfirmLeaders cross-checks the cached leaders of some topics, and refreshes them if they are outdated.

@@ -35,12 +35,8 @@ func (c *Client) ConfirmLeadersPromptly(ctx context.Context, topics ...string) (
 	if recent {
 		return last.witnessed
 	}
-	wait := ctx
-	if end, ok := ctx.Deadline(); ok {
-		var cancel context.CancelFunc
-		wait, cancel = context.WithTimeout(ctx, time.Until(end)/2)
-		defer cancel()
-	}
+	wait, cancel := withHalfTheTime(ctx)
+	defer cancel()
 	select {
 	case shared := <-c.promptChecks.DoChan(strings.Join(topics, ","), func() (any, error) { return c.checkPromptly(ctx, topics), nil }):
 		return shared.Val.(bool)

@@ -248,13 +248,13 @@ func (a *Admin) backlog(ctx context.Context, group, topic string) (*deadletters.
 	b := &deadletters.Backlog{Client: a.cluster.client, Group: group, Marks: replays, Requested: replays.Requested()}
 	missing := fmt.Errorf("marshal: group %s: %w", problems.Printable(group), deadletters.ErrNoTopic)
 	for _, name := range topics {
-		spans, err := a.findTopic(ctx, name, true)
+		t, err := a.findTopic(ctx, name)
 		if _, ok := errors.AsType[*NotFoundError](err); ok {
 			missing = err
 		} else if err != nil {
 			return nil, err
 		}
-		b.Spans = append(b.Spans, spans...)
+		b.Spans = append(b.Spans, reader.Spans(t, true)...)
 	}
 	if len(b.Spans) == 0 {
 		return nil, missing
@@ -268,7 +268,7 @@ func (a *Admin) searchError(ctx context.Context, filter DeadLetterFilter, found 
 	if err != nil || found || filter.Topic == "" {
 		return prefixed(err)
 	}
-	_, err = a.findTopic(ctx, filter.Topic, false)
+	_, err = a.findTopic(ctx, filter.Topic)
 	for i := 0; err == nil && i < len(filter.Partitions) && filter.Partitions[i] != AllPartitions; i++ {
 		_, err = a.findPartition(ctx, filter.Topic, filter.Partitions[i])
 	}

@@ -17,6 +17,8 @@ import (
 // with a properties file that sets isolation.level=read_committed.
 func (a *Admin) Peek(ctx context.Context, topic string, partition int32, offset int64) (found *sarama.ConsumerMessage, err error) {
 	err = a.call(ctx, func(ctx context.Context) error {
+		ctx, release := a.cluster.client.HoldMerged(ctx)
+		defer release()
 		span, err := a.findPartition(ctx, topic, partition)
 		if err != nil {
 			return err
@@ -24,6 +26,11 @@ func (a *Admin) Peek(ctx context.Context, topic string, partition int32, offset 
 		if offset < span.From || offset >= span.To {
 			return offsetOutside(span, offset)
 		}
+		done, err := a.cluster.client.AwaitTurn(ctx, topic, partition)
+		if err != nil {
+			return prefixed(err)
+		}
+		defer done()
 		span.From, span.To = offset, offset+1
 		err = reader.Scan(ctx, a.cluster.client, span, func(m *sarama.ConsumerMessage) bool {
 			found = new(*m)
@@ -37,31 +44,31 @@ func (a *Admin) Peek(ctx context.Context, topic string, partition int32, offset 
 	return found, err
 }
 
-// findTopic returns the unmeasured partitions of a topic, or a *NotFoundError.
-func (a *Admin) findTopic(ctx context.Context, topic string, readCommitted bool) ([]reader.Span, error) {
-	var spans []reader.Span
-	err := kafka.ErrUnknownTopic
+// findTopic returns the metadata of a topic, or a *NotFoundError.
+func (a *Admin) findTopic(ctx context.Context, topic string) (t kafka.Topic, err error) {
+	err = kafka.ErrUnknownTopic
 	if checkTopicName(topic) == nil {
-		spans, err = reader.Spans(ctx, a.cluster.client, topic, readCommitted)
+		t, err = reader.Describe(ctx, a.cluster.client, topic)
 	}
 	if errors.Is(err, kafka.ErrUnknownTopic) {
 		names, _ := a.cluster.client.TopicNames(ctx) // only for suggestions
-		return nil, notFound("topic", topic, "the cluster", names)
+		return t, notFound("topic", topic, "the cluster", names)
 	}
-	return spans, prefixed(err)
+	return t, prefixed(err)
 }
 
 // findPartition returns the offsets that a partition has, or a *NotFoundError.
 func (a *Admin) findPartition(ctx context.Context, topic string, partition int32) (reader.Span, error) {
-	spans, err := a.findTopic(ctx, topic, a.cluster.settings.readCommitted)
+	t, err := a.findTopic(ctx, topic)
 	if err != nil {
 		return reader.Span{}, err
 	}
-	if partition < 0 || int(partition) >= len(spans) {
-		return reader.Span{}, notFound("partition", fmt.Sprint(partition), fmt.Sprintf("%s, which has partitions 0 to %d", topic, len(spans)-1), nil)
+	if partition < 0 || int(partition) >= len(t.Partitions) {
+		return reader.Span{}, notFound("partition", fmt.Sprint(partition), fmt.Sprintf("%s, which has partitions 0 to %d", topic, len(t.Partitions)-1), nil)
 	}
-	err = reader.Measure(ctx, a.cluster.client, spans[partition:][:1])
-	return spans[partition], prefixed(err)
+	spans := []reader.Span{reader.SpanOf(t, partition, a.cluster.settings.readCommitted)}
+	err = reader.Measure(ctx, a.cluster.client, spans)
+	return spans[0], prefixed(err)
 }
 
 func offsetOutside(s reader.Span, offset int64) error {

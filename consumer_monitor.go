@@ -129,14 +129,21 @@ func (c *Consumer) positions(ps []member.Position, load *lease.Load, urgent bool
 // started, or after Terminate. It does not block.
 func (c *Consumer) Position(topic string, partition int32) (int64, bool) {
 	c.mustBeReal()
-	for _, cl := range c.running() {
-		if cl.key.Topic == topic {
-			if p := cl.partition(partition); p != nil && !p.ended() {
-				return p.position(), true
-			}
-		}
+	if p := c.startedPartition(topic, partition); p != nil && !p.ended() {
+		return p.position(), true
 	}
 	return 0, false
+}
+
+// startedPartition returns one of startedPartitions, or nil.
+func (c *Consumer) startedPartition(topic string, id int32) *partition {
+	c.m.group.mu.Lock()
+	defer c.m.group.mu.Unlock()
+	cl := covering(c.m.claims, lease.Key{Topic: topic, Partition: id})
+	if _, owned := c.claims[cl]; !owned {
+		return nil
+	}
+	return cl.partition(id)
 }
 
 // assignment returns the consumer's claims and whether its first assignment is complete. An error

@@ -49,7 +49,7 @@ func (m *Marshaler) GetPartitionOffsets(topicName string, partID int) (Partition
 }
 
 func (m *Marshaler) offsetsOf(ctx context.Context, k lease.Key) (o PartitionOffsets, err error) {
-	ctx, release := m.cluster.client.Hold(ctx)
+	ctx, release := m.cluster.client.HoldMerged(ctx)
 	defer release()
 	topic, err := m.topicWith(ctx, k)
 	if err != nil {
@@ -92,7 +92,7 @@ func (m *Marshaler) CommitOffsets(topic string, partID int, lastOffset int64) er
 	if lastOffset < 0 {
 		return fmt.Errorf("marshal: committing %s: offset %d is negative", problems.KeyName(key), lastOffset)
 	}
-	ctx, release := m.cluster.client.Hold(ctx)
+	ctx, release := m.cluster.client.HoldMerged(ctx)
 	defer release()
 	known, err := m.topicWith(ctx, key)
 	if err == nil && key.Partition == lease.WholeTopic {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/kafka-marshal/marshal/internal/consume/seeks"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/testenv"
@@ -235,7 +236,7 @@ func TestSeeksSupersededBeforeTheyAreWrittenSucceed(t *testing.T) {
 			eventually(t, "the Seek to be pending", func() bool {
 				m.group.mu.Lock()
 				defer m.group.mu.Unlock()
-				return len(m.seeks) == i+1 && m.seeks[i].by == m.instance
+				return len(m.seeks[lease.Key{Topic: "t"}]) == i+1 && !m.seeks[lease.Key{Topic: "t"}][i].SubmitTo(m.instance)
 			})
 		}
 		fault.Remove()
@@ -259,15 +260,17 @@ func TestSeekIsNotCompletedByAnEarlierSeekToTheSameOffset(t *testing.T) {
 		m.group.mu.Lock()
 		defer m.group.mu.Unlock()
 		key := lease.Key{Topic: "t"}
-		late := &pendingSeek{key: key, next: 10, by: m.instance}
-		m.seeks = []*pendingSeek{late}
-		m.seeks.written(&lease.Record{Kind: lease.KindDirective, Seq: 8, Directive: lease.Directive{Kind: lease.Seek, Key: key, Next: 10, Epoch: 7}}, m.instance)
-		assert.Zero(t, late.seq, "a Seek record with an epoch adopts an external offset and may have no effect, so it must not match")
-		m.seeks.written(&lease.Record{Kind: lease.KindDirective, Seq: 9, Directive: lease.Directive{Kind: lease.Seek, Key: key, Next: 10, Epoch: lease.NoEpoch}}, m.instance)
+		late := seeks.New("t", 0, 10)
+		late.SubmitTo(m.instance)
+		m.seeks.Add([]*seeks.Seek{late})
+		m.seeks.Written(&lease.Record{Kind: lease.KindDirective, Seq: 8, Directive: lease.Directive{Kind: lease.Seek, Key: key, Next: 10, Epoch: 7}}, m.instance)
+		m.sought(&lease.Event{Kind: lease.Sought, Author: m.instance, Key: key, Next: 10, Seq: 8})
+		assert.False(t, late.Over(), "a Seek record with an epoch adopts an external offset and may have no effect, so it must not match")
+		m.seeks.Written(&lease.Record{Kind: lease.KindDirective, Seq: 9, Directive: lease.Directive{Kind: lease.Seek, Key: key, Next: 10, Epoch: lease.NoEpoch}}, m.instance)
 		m.sought(&lease.Event{Kind: lease.Sought, Author: m.instance, Key: key, Next: 10, Seq: 5})
-		assert.False(t, late.over, "an earlier Seek must not complete the pending one")
+		assert.False(t, late.Over(), "an earlier Seek must not complete the pending one")
 		m.sought(&lease.Event{Kind: lease.Sought, Author: m.instance, Key: key, Next: 10, Seq: 9})
-		assert.True(t, late.over)
+		assert.True(t, late.Over())
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/kafka-marshal/marshal/internal/consume/seeks"
 	"github.com/kafka-marshal/marshal/internal/consume/start"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/member"
@@ -61,18 +62,18 @@ func (m *Marshaler) restartRejected(events []lease.Event) {
 }
 
 // reinstateUnowned makes the world state accept the live topic ID of a seek, if no owner is there to do that.
-func (m *Marshaler) reinstateUnowned(ctx context.Context, s *pendingSeek) error {
+func (m *Marshaler) reinstateUnowned(ctx context.Context, s *seeks.Seek) error {
 	for first := true; ; first = false {
 		m.group.mu.Lock()
-		recorded := m.recorded(s.key)
-		needed := progress.Rejects(recorded, s.topicID) && !start.HasAliveOwner(m.group.Log().World(), s.key)
+		recorded := m.recorded(s.Key)
+		needed := progress.Rejects(recorded, s.TopicID) && !start.HasAliveOwner(m.group.Log().World(), s.Key)
 		m.group.mu.Unlock()
-		if !needed || start.ConfirmTopicID(ctx, m.cluster.client, s.key, s.topicID) != nil ||
-			first && m.cluster.client.CheckTopicID(ctx, s.key.Topic, s.topicID) != nil {
+		if !needed || start.ConfirmTopicID(ctx, m.cluster.client, s.Key, s.TopicID) != nil ||
+			first && m.cluster.client.CheckTopicID(ctx, s.Key.Topic, s.TopicID) != nil {
 			return nil
 		}
-		step := &pendingSeek{key: s.key, topicID: progress.NextPlaceholder(recorded), next: s.next}
-		if err := m.writeSeeks(ctx, []*pendingSeek{step}); err != nil || step.err != nil {
+		step := &seeks.Seek{Key: s.Key, TopicID: progress.NextPlaceholder(recorded), Next: s.Next}
+		if err := m.writeSeeks(ctx, []*seeks.Seek{step}); err != nil || step.Err != nil {
 			return err
 		}
 	}
@@ -80,13 +81,13 @@ func (m *Marshaler) reinstateUnowned(ctx context.Context, s *pendingSeek) error 
 
 // outlivedTopic reports whether the seeks of one topic were applied after its re-creation, and have replaced
 // offsets of the new topic. Kafka's copy of those is then all that is left.
-func (m *Marshaler) outlivedTopic(ctx context.Context, seeks []*pendingSeek) bool {
+func (m *Marshaler) outlivedTopic(ctx context.Context, batch []*seeks.Seek) bool {
 	m.group.mu.Lock()
-	i := slices.IndexFunc(seeks, func(s *pendingSeek) bool { return len(m.recorded(s.key).Replaced) > 0 })
+	i := slices.IndexFunc(batch, func(s *seeks.Seek) bool { return len(m.recorded(s.Key).Replaced) > 0 })
 	m.group.mu.Unlock()
 	if i < 0 {
 		return false
 	}
-	now, err := m.seekMetadata(ctx, seeks[i].key.Topic)
-	return err == nil && !seeks[i].topicID.Same(now.ID)
+	now, err := m.seekMetadata(ctx, batch[i].Key.Topic)
+	return err == nil && !batch[i].TopicID.Same(now.ID)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/IBM/sarama"
 
+	"github.com/kafka-marshal/marshal/internal/neterr"
 	"github.com/kafka-marshal/marshal/internal/typed"
 )
 
@@ -81,7 +82,8 @@ var ErrAdvertised = errors.New("the cluster advertises this address, so check th
 // withAddressHint adds ErrAdvertised to a failure to connect to a broker, unless its address has worked
 // before or cannot be the cause.
 func (p *pool) withAddressHint(err error) error {
-	if !errors.As(err, new(*ConnError)) || errors.Is(err, context.Canceled) || errors.Is(err, sarama.ErrSASLAuthenticationFailed) {
+	if !errors.As(err, new(*ConnError)) || errors.Is(err, context.Canceled) || errors.Is(err, sarama.ErrSASLAuthenticationFailed) ||
+		neterr.NoDescriptor(err) {
 		return err
 	}
 	p.mu.Lock()

@@ -76,9 +76,19 @@ func withHalfTheTime(ctx context.Context) (context.Context, context.CancelFunc) 
 
 // ConfirmLeaders cross-checks the cached leaders of some topics, and refreshes them if they are outdated.
 func (c *Client) ConfirmLeaders(ctx context.Context, topics ...string) {
-	if c.CrossCheck(ctx, topics...) {
-		_, _ = c.Topics(ctx, topics...) // it fails only for reasons that fail the caller's next request too
+	// An error has a reason that fails the caller's next request too.
+	if isMerged(ctx) {
+		_, _ = c.merged.checks.do(ctx, c, "", parallelReads, topics, c.confirmLeaders)
+	} else {
+		_, _ = c.confirmLeaders(ctx, topics)
 	}
+}
+
+func (c *Client) confirmLeaders(ctx context.Context, topics []string) (_ []struct{}, err error) {
+	if c.CrossCheck(ctx, topics...) {
+		_, err = c.requestTopics(ctx, topics)
+	}
+	return nil, err
 }
 
 // lookups counts the recent metadata requests.

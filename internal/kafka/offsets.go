@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"sync"
 
 	"github.com/IBM/sarama"
@@ -37,6 +38,23 @@ type OffsetResult struct {
 // that still fails for that reason gets a Retriable error, so that one partition without a leader
 // does not delay the others.
 func (c *Client) Offsets(ctx context.Context, qs []OffsetQuery) []OffsetResult {
+	otherPartition := func(q OffsetQuery) bool { return q.Topic != qs[0].Topic || q.Partition != qs[0].Partition }
+	if !isMerged(ctx) || len(qs) == 0 || slices.ContainsFunc(qs, otherPartition) {
+		return c.listOffsets(ctx, qs)
+	}
+	// Only calls with the same leader are merged, so that none waits for a broker that it does not need.
+	p, _ := c.Leader(qs[0].Topic, qs[0].Partition)
+	send := func(ctx context.Context, qs []OffsetQuery) ([]OffsetResult, error) {
+		return c.listOffsets(ctx, qs), nil
+	}
+	results, err := c.merged.offsets.do(ctx, c, strconv.Itoa(int(p.Leader)), parallelReads, qs, send)
+	if err != nil {
+		return slices.Repeat([]OffsetResult{{-1, offsetError(qs[0].Topic, qs[0].Partition, err)}}, len(qs))
+	}
+	return results
+}
+
+func (c *Client) listOffsets(ctx context.Context, qs []OffsetQuery) []OffsetResult {
 	ctx, done := c.beginCall(ctx)
 	defer done()
 	results := make([]OffsetResult, len(qs))
@@ -52,11 +70,10 @@ func (c *Client) Offsets(ctx context.Context, qs []OffsetQuery) []OffsetResult {
 		}
 		var topics []string
 		for _, i := range todo {
-			if !slices.Contains(topics, qs[i].Topic) {
-				topics = append(topics, qs[i].Topic)
-			}
+			topics = append(topics, qs[i].Topic)
 		}
-		metadata, err := c.Topics(ctx, topics...)
+		slices.Sort(topics)
+		metadata, err := c.Topics(ctx, slices.Compact(topics)...)
 		todo = slices.DeleteFunc(todo, func(i int) bool {
 			if results[i].Err = err; err == nil {
 				results[i].Err = metadata[qs[i].Topic].Err
@@ -84,7 +101,8 @@ type leaderOffsets struct {
 
 type listOffsets struct {
 	*kmsg.ListOffsetsRequest
-	of map[topicPartition]int // index of the query
+	of     map[topicPartition]int // index of the query
+	topics map[string]int         // index in Topics
 }
 
 // offsetsOnce sends the queries in todo to their known leaders, in parallel.
@@ -165,16 +183,16 @@ func (g *leaderOffsets) add(q OffsetQuery, epoch int32, i int) {
 	at := slices.IndexFunc(g.reqs, func(r *listOffsets) bool { _, has := r.of[tp]; return !has && r.IsolationLevel == level })
 	if at < 0 {
 		at = len(g.reqs)
-		g.reqs = append(g.reqs, &listOffsets{ListOffsetsRequest: kmsg.NewPtrListOffsetsRequest(), of: map[topicPartition]int{}})
+		g.reqs = append(g.reqs, &listOffsets{ListOffsetsRequest: kmsg.NewPtrListOffsetsRequest(), of: map[topicPartition]int{}, topics: map[string]int{}})
 		g.reqs[at].IsolationLevel = level
 	}
 	r := g.reqs[at]
 	r.of[tp] = i
 	p := kmsg.NewListOffsetsRequestTopicPartition()
 	p.Partition, p.CurrentLeaderEpoch, p.Timestamp = q.Partition, epoch, q.At
-	t := slices.IndexFunc(r.Topics, func(t kmsg.ListOffsetsRequestTopic) bool { return t.Topic == q.Topic })
-	if t < 0 {
-		t = len(r.Topics)
+	t, listed := r.topics[q.Topic]
+	if !listed {
+		t, r.topics[q.Topic] = len(r.Topics), len(r.Topics)
 		r.Topics = append(r.Topics, kmsg.NewListOffsetsRequestTopic())
 		r.Topics[t].Topic = q.Topic
 	}

@@ -83,6 +83,7 @@ func (p *Producer) append(ctx context.Context, ms []Message) (int64, error) {
 	req.Topics = append(req.Topics, rt)
 	r := &request{
 		msg: req, lo: 3, hi: 12, wait: time.Duration(len(rp.Records)) * time.Second / slowUplink,
+		urgent:   true, // a lease depends on it
 		obsolete: func() bool { return p.c.leaderMoved(topicPartition{p.topic, p.partition}, addr) },
 	}
 	first := int64(-1)

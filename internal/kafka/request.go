@@ -16,6 +16,7 @@ type request struct {
 	lo, hi int16         // acceptable versions
 	wait   time.Duration // time that the request is expected to take, added to all limits
 	size   int           // an upper bound on its encoded size; 0 if it is small
+	urgent bool          // see need
 
 	obsolete func() bool // see failover
 	repeated bool        // set when a backup was sent
@@ -30,7 +31,7 @@ func (c *Client) sendToRole(ctx context.Context, addr string, msg kmsg.Request, 
 func (c *Client) sendTo(ctx context.Context, addr string, r *request) (kmsg.Response, error) {
 	p := c.pool(addr)
 	for {
-		n, err := c.connect(ctx, p, need{}, r.obsolete)
+		n, err := c.connect(ctx, p, need{urgent: r.urgent}, r.obsolete)
 		if err != nil {
 			return nil, refused{err}
 		}
@@ -70,7 +71,7 @@ func (c *Client) roundTrip(ctx context.Context, n *conn, r *request, acquire fun
 		addr: n.addr, op: kmsg.NameForKey(r.msg.Key()) + " at",
 		overdueIn: IOLimit + r.wait, usual: n.pool.latency(r.msg.Key()), obsolete: r.obsolete, throttle: n.throttle,
 		backup: func(ctx context.Context, aliveSince time.Time, timeout time.Duration) error {
-			other, err := acquire(ctx, need{aliveSince: aliveSince})
+			other, err := acquire(ctx, need{aliveSince: aliveSince, urgent: r.urgent})
 			if err != nil {
 				return err
 			}

@@ -34,6 +34,26 @@ type Partition struct {
 // It updates the cached brokers and leaders, by which other calls are routed. Without names, it
 // updates only the brokers. It sends only names, so ctx need not be bound to a cluster.
 func (c *Client) Topics(ctx context.Context, names ...string) (map[string]Topic, error) {
+	if !isMerged(ctx) || len(names) != 1 || len(names[0]) > maxTopicName { // a broker may refuse a whole request for a long name
+		return c.requestTopics(ctx, names)
+	}
+	found, err := c.merged.topics.do(ctx, c, "", parallelReads, names, func(ctx context.Context, names []string) ([]Topic, error) {
+		topics, err := c.requestTopics(ctx, names)
+		found := make([]Topic, len(names))
+		for i, name := range names {
+			found[i] = topics[name]
+		}
+		return found, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return map[string]Topic{names[0]: found[0]}, nil
+}
+
+const maxTopicName = 249
+
+func (c *Client) requestTopics(ctx context.Context, names []string) (map[string]Topic, error) {
 	ctx, done := c.Hold(ctx)
 	defer done()
 	resp, err := c.sendToAny(ctx, metadataRequest(names), 4, 12)

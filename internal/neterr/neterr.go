@@ -11,6 +11,7 @@ import (
 )
 
 const (
+	wsaemfile       syscall.Errno = 10024
 	wsaeaddrinuse   syscall.Errno = 10048
 	wsaeconnaborted syscall.Errno = 10053
 	wsaeconnreset   syscall.Errno = 10054
@@ -19,6 +20,9 @@ const (
 
 // InUse reports whether err says that another socket has the address.
 func InUse(err error) bool { return isAny(err, syscall.EADDRINUSE, wsaeaddrinuse) }
+
+// NoDescriptor reports whether err says that the process or the machine has too many open files.
+func NoDescriptor(err error) bool { return isAny(err, syscall.EMFILE, syscall.ENFILE, wsaemfile) }
 
 // Refused reports whether err says that nothing listens at the address.
 func Refused(err error) bool { return isAny(err, syscall.ECONNREFUSED, wsaeconnrefused) }

@@ -23,6 +23,8 @@ type Link struct {
 	mu         sync.Mutex
 	downloaded int64
 	freeAt     time.Time // when the downloads so far will have arrived
+
+	requests, dials atomic.Int64
 }
 
 // NewLink returns a link with a bandwidth in bytes per second.
@@ -44,6 +46,7 @@ func (l *Link) Dial(network, addr string) (net.Conn, error) {
 
 // DialContext connects to a broker, which takes a round trip.
 func (l *Link) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
+	l.dials.Add(1)
 	sleep(ctx, l.roundTrip)
 	conn, err := l.broker.DialContext(ctx, network, addr)
 	if err != nil {
@@ -59,6 +62,12 @@ func (l *Link) Downloaded() int64 {
 	defer l.mu.Unlock()
 	return l.downloaded
 }
+
+// Requests returns how many requests the link's clients have sent.
+func (l *Link) Requests() int64 { return l.requests.Load() }
+
+// Dials returns how many connections the link's clients have opened.
+func (l *Link) Dials() int64 { return l.dials.Load() }
 
 // download counts n bytes, and returns how long they take to arrive.
 func (l *Link) download(n int) time.Duration {
@@ -80,6 +89,7 @@ type linkConn struct {
 
 func (c *linkConn) Write(b []byte) (int, error) {
 	c.wrote.Store(true)
+	c.link.requests.Add(1)
 	return c.Conn.Write(b)
 }
 

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/IBM/sarama"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/kafka-marshal/marshal/internal/admin/control"
 	"github.com/kafka-marshal/marshal/internal/consume/reader"
@@ -104,27 +105,36 @@ func (p *Plan) Compare(ctx context.Context, client *kafka.Client, readCommitted 
 			byKey[e.Key], e.outcome = append(byKey[e.Key], e), extension.ReplayGone // until it is found
 		}
 	}
-	topics := map[string][]reader.Span{}
-	for key, entries := range byKey {
-		spans, known := topics[key.Topic]
-		if !known {
+	topics := map[string]kafka.Topic{}
+	for key := range byKey {
+		if _, known := topics[key.Topic]; !known {
 			var err error
-			if spans, err = reader.Spans(ctx, client, key.Topic, readCommitted); err != nil && !errors.Is(err, kafka.ErrUnknownTopic) {
+			if topics[key.Topic], err = reader.Describe(ctx, client, key.Topic); err != nil && !errors.Is(err, kafka.ErrUnknownTopic) {
 				return err
 			}
-			topics[key.Topic] = spans
-		}
-		if int(key.Partition) < len(spans) {
-			if err := p.comparePartition(ctx, client, spans[key.Partition], entries); err != nil {
-				return err
-			}
-		}
-		for _, e := range entries {
-			e.compared = true
 		}
 	}
-	return nil
+	comparisons, ctx := errgroup.WithContext(ctx)
+	comparisons.SetLimit(parallelComparisons)
+	for key, entries := range byKey {
+		comparisons.Go(func() error {
+			if topic := topics[key.Topic]; int(key.Partition) < len(topic.Partitions) {
+				if err := p.comparePartition(ctx, client, reader.SpanOf(topic, key.Partition, readCommitted), entries); err != nil {
+					return err
+				}
+			}
+			for _, e := range entries {
+				e.compared = true
+			}
+			return nil
+		})
+	}
+	return comparisons.Wait()
 }
+
+// parallelComparisons is how many partitions Compare reads at once. Each takes at least three round trips, and
+// holds a connection and a response.
+const parallelComparisons = 16
 
 // comparePartition compares the entries of one source partition, whose span is not measured yet.
 func (p *Plan) comparePartition(ctx context.Context, client *kafka.Client, span reader.Span, entries []*entry) error {

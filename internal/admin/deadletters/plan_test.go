@@ -69,7 +69,8 @@ func (p *planTest) NextWaiting(l extension.Letter) int64 {
 
 func (p *planTest) backlog() *Backlog {
 	ctx, client := testenv.Within(p.t, testenv.Patience), p.Client()
-	spans, err := reader.Spans(ctx, client, "dead", true)
+	topic, err := reader.Describe(ctx, client, "dead")
+	spans := reader.Spans(topic, true)
 	require.NoError(p.t, err)
 	require.NoError(p.t, reader.Measure(ctx, client, spans))
 	return &Backlog{Client: client, Group: "g", Spans: spans, Marks: p}

@@ -90,6 +90,9 @@ func (b *broker) use(ctx context.Context, which int, conn *kafka.FetchConn) erro
 			_ = conn.Close() // if it is idle, it can carry the request that ends its session
 		}
 		conn.Discard()
+		b.f.mu.Lock()
+		b.conns[which] = nil // it holds its last response
+		b.f.mu.Unlock()
 	}()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	b.f.mu.Lock()

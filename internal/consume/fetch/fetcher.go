@@ -108,7 +108,7 @@ type broker struct {
 	pausedUntil      time.Duration       // set by throttle and pace, Mono
 	throttleLoggedAt time.Duration       // Mono, or 0
 	responses        [2]int              // counts each connection's, for silentSince
-	conns            [2]*kafka.FetchConn // the latest, or nil
+	conns            [2]*kafka.FetchConn // those in use, or nil
 	down             atomic.Bool         // the last attempt on either connection failed
 
 	reserved  [budget.Lanes]atomic.Int64 // by its requests

@@ -96,7 +96,7 @@ func (s *Store) Fetch(ctx context.Context, partitions []kafka.Committed) error {
 	return s.Client.FetchOffsets(ctx, s.GroupID, partitions)
 }
 
-// Commit commits offsets in one request, sets each Err, and records the strays that remain.
+// Commit commits offsets, sets each Err, and records the strays that remain.
 func (s *Store) Commit(ctx context.Context, commits []Offset) error {
 	if len(commits) == 0 {
 		return nil

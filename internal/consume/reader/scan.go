@@ -30,28 +30,37 @@ func (s Span) String() string { return fmt.Sprintf("%s/%d", problems.Printable(s
 type progressKey struct{}
 
 // OnProgress returns a context whose scans call progress after each fetch that advances. That lets
-// a caller limit the time without progress, instead of the time of a scan of unknown length.
+// a caller limit the time without progress, instead of the time of a scan of unknown length. Calls of
+// progress can be concurrent.
 func OnProgress(ctx context.Context, progress func()) context.Context {
 	return context.WithValue(ctx, progressKey{}, progress)
 }
 
-// Spans returns a Span for each partition of a topic. They are empty until Measure is called.
-// The error wraps kafka.ErrUnknownTopic if the topic does not exist.
-func Spans(ctx context.Context, client *kafka.Client, topic string, readCommitted bool) ([]Span, error) {
-	var t kafka.Topic
-	err := persist(ctx, func() error {
+// Describe returns the metadata of a topic. The error wraps kafka.ErrUnknownTopic if it does not exist.
+func Describe(ctx context.Context, client *kafka.Client, topic string) (t kafka.Topic, err error) {
+	err = persist(ctx, func() error {
 		topics, err := client.Topics(ctx, topic)
 		t = topics[topic]
 		return cmp.Or(err, t.Err)
 	})
 	if err != nil {
-		return nil, fmt.Errorf("describing topic %s: %w", problems.Printable(topic), err)
+		return t, fmt.Errorf("describing topic %s: %w", problems.Printable(topic), err)
 	}
+	return t, nil
+}
+
+// SpanOf returns the Span of a partition. It is empty until Measure is called.
+func SpanOf(t kafka.Topic, partition int32, readCommitted bool) Span {
+	return Span{Topic: t.Name, TopicID: t.ID, Partition: partition, ReadCommitted: readCommitted}
+}
+
+// Spans returns SpanOf each partition of a topic.
+func Spans(t kafka.Topic, readCommitted bool) []Span {
 	spans := make([]Span, len(t.Partitions))
 	for i := range spans {
-		spans[i] = Span{Topic: topic, TopicID: t.ID, Partition: int32(i), ReadCommitted: readCommitted}
+		spans[i] = SpanOf(t, int32(i), readCommitted)
 	}
-	return spans, nil
+	return spans
 }
 
 // Measure sets each span to all the offsets that its partition has now.
@@ -142,14 +151,14 @@ func (s *scanner) step(ctx context.Context) error {
 
 // refresh finds the leader, and limits the span to the offsets that the partition still has.
 func (s *scanner) refresh(ctx context.Context) error {
-	spans, err := Spans(ctx, s.client, s.Topic, s.ReadCommitted)
+	t, err := Describe(ctx, s.client, s.Topic)
 	if err != nil {
 		return err
 	}
-	if int(s.Partition) >= len(spans) || spans[s.Partition].TopicID != s.TopicID {
+	if int(s.Partition) >= len(t.Partitions) || t.ID != s.TopicID {
 		return errors.New("the topic was re-created")
 	}
-	now := spans[s.Partition:][:1]
+	now := []Span{s.Span}
 	if err := measure(ctx, s.client, now); err != nil {
 		return err
 	}

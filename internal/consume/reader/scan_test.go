@@ -34,7 +34,8 @@ func newScanTest(t *testing.T, options ...testutil.Option) *scanTest {
 		_, err := b.Fill("t", 0, 1, scanBytes*2/3)
 		require.NoError(t, err)
 	}
-	spans, err := Spans(s.ctx, s.client, "t", false)
+	topic, err := Describe(s.ctx, s.client, "t")
+	spans := Spans(topic, false)
 	require.NoError(t, err)
 	require.NoError(t, Measure(s.ctx, s.client, spans))
 	s.span = spans[0]

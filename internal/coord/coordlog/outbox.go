@@ -10,8 +10,9 @@ import (
 )
 
 const (
-	// MaxAppendRecords is the largest number of records in one append.
-	MaxAppendRecords = 64
+	// MaxAppendRecords is the largest number of records in one append. A heartbeat waits a round trip for each
+	// append before it, and a seek has a record for each partition.
+	MaxAppendRecords = 4096
 	maxAppendBytes   = 900_000 // below the broker's default limit of 1 MiB
 )
 

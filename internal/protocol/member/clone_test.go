@@ -135,8 +135,8 @@ var derived = map[string]string{
 	".claims.pinned":            "follows from want",
 	".passes.byKey.since":       "for display only",
 	".passes.notice":            "for display only",
-	".seeks.d.Body":             "a Seek has none",
-	".seeks.d.Kind":             "all are Seeks",
+	".seeks.written.d.Kind":     "all are Seeks",
+	".seeks.unwritten.d.Kind":   "all are Seeks",
 }
 
 // emptyShared returns the shared state of a group without members.

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -228,7 +229,7 @@ func TestLostSeekIsWrittenAgainUnlessSuperseded(t *testing.T) {
 	require.Len(t, p.recordsOf(lease.KindDirective), 4)
 	w, _ := p.log.World().Progress("t", 0)
 	assert.EqualValues(t, 6, w.Next)
-	assert.Empty(t, p.m.seeks)
+	assert.Empty(t, slices.Concat(p.m.seeks.written, p.m.seeks.unwritten))
 
 	// A lost Seek is not repeated if it names an epoch that has ended.
 	e = p.keys[part(0)].Epoch
@@ -236,7 +237,7 @@ func TestLostSeekIsWrittenAgainUnlessSuperseded(t *testing.T) {
 	p.do(p.m.Seek(part(0), lease.TopicID{}, 7, e, p.clock(false)))
 	p.do(p.m.Seek(lease.Key{Topic: "t", Partition: lease.WholeTopic}, lease.TopicID{}, 8, lease.NoEpoch, p.clock(false)))
 	s.pass(5 * time.Second)
-	assert.Empty(t, p.m.seeks)
+	assert.Empty(t, slices.Concat(p.m.seeks.written, p.m.seeks.unwritten))
 	assert.Len(t, p.recordsOf(lease.KindDirective), 6)
 }
 
@@ -314,5 +315,5 @@ func TestSeekWithAnEpochDoesNotSupersedeOneWithout(t *testing.T) {
 	s.pass(5 * time.Second)
 	w, _ := p.log.World().Progress("t", 0)
 	assert.EqualValues(t, 5, w.Next, "both Seeks were lost and repeated together; the first changed the epoch, so the second had no effect")
-	assert.Empty(t, p.m.seeks)
+	assert.Empty(t, slices.Concat(p.m.seeks.written, p.m.seeks.unwritten))
 }

@@ -7,7 +7,13 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// seek is a Seek directive that has not been read back.
+// seeks holds the Seek directives that have not been read back. There can be one for every partition, so
+// writing or reading one must not visit the others.
+type seeks struct {
+	written   []seek // by ascending seq
+	unwritten []seek
+}
+
 type seek struct {
 	d   lease.Directive
 	seq uint64 // 0 if it has yet to be written
@@ -29,11 +35,11 @@ func (m *Member) seek(d lease.Directive, now Now) Output {
 		return m.finalOutput()
 	}
 	m.observeTime(now)
-	if slices.ContainsFunc(m.seeks, func(s seek) bool { return s.seq == 0 && supersedes(d, s.d) && s.d.Body == "" }) {
+	if slices.ContainsFunc(m.seeks.unwritten, func(s seek) bool { return supersedes(d, s.d) && s.d.Body == "" }) {
 		d.Body = "" // it also stands for an ordinary Seek
 	}
-	m.seeks = slices.DeleteFunc(m.seeks, func(s seek) bool { return s.seq == 0 && supersedes(d, s.d) })
-	m.seeks = append(m.seeks, seek{d: d})
+	m.seeks.unwritten = slices.DeleteFunc(m.seeks.unwritten, func(s seek) bool { return supersedes(d, s.d) })
+	m.seeks.unwritten = append(m.seeks.unwritten, seek{d: d})
 	return m.advance(now)
 }
 
@@ -46,17 +52,18 @@ func supersedes(later, earlier lease.Directive) bool {
 // writeSeeks writes the Seeks that are new or whose record had no effect, if they can still apply.
 func (m *Member) writeSeeks(now Now) {
 	if m.writesSuspended() || m.now < m.pending.retryAt {
-		if slices.ContainsFunc(m.seeks, func(s seek) bool { return s.seq == 0 }) {
+		if len(m.seeks.unwritten) > 0 {
 			m.reconcileAt(max(m.pending.retryAt, m.own.reopenAt))
 		}
 		return
 	}
-	m.seeks = slices.DeleteFunc(m.seeks, func(s seek) bool { return s.seq == 0 && !m.seekCanApply(s.d) })
-	for i := range m.seeks {
-		if s := &m.seeks[i]; s.seq == 0 {
+	for _, s := range m.seeks.unwritten {
+		if m.seekCanApply(s.d) {
 			s.seq = m.write(lease.Record{Kind: lease.KindDirective, Directive: s.d}, now)
+			m.seeks.written = append(m.seeks.written, s)
 		}
 	}
+	m.seeks.unwritten = nil
 }
 
 // seekCanApply reports whether a Seek can still take effect. One that names an epoch is meant only
@@ -72,17 +79,19 @@ func (m *Member) seekCanApply(d lease.Directive) bool {
 // resolveSeeks forgets the Seeks that were read back. One whose record had no effect is written
 // again, unless a later Seek supersedes it.
 func (m *Member) resolveSeeks(r resolution) {
-	kept := m.seeks[:0]
-	for i, s := range m.seeks {
+	for i := 0; i < len(m.seeks.written) && m.seeks.written[i].seq <= r.seq; {
+		s := m.seeks.written[i]
 		v := r.of(s.seq)
-		newer := slices.ContainsFunc(m.seeks[i+1:], func(o seek) bool { return supersedes(o.d, s.d) })
-		if v == accepted || v == noEffect && newer {
+		if v == unresolved { // only a later record was rejected
+			i++
 			continue
 		}
-		if v == noEffect {
-			s.seq = 0
+		later := m.seeks.written[i+1:]
+		isNewer := func(o seek) bool { return supersedes(o.d, s.d) }
+		if v == noEffect && !slices.ContainsFunc(later, isNewer) && !slices.ContainsFunc(m.seeks.unwritten, isNewer) {
+			m.seeks.unwritten = append(m.seeks.unwritten, seek{d: s.d})
 		}
-		kept = append(kept, s)
+		copy(m.seeks.written[1:], m.seeks.written[:i]) // this removes it without moving the later ones
+		m.seeks.written = m.seeks.written[1:]
 	}
-	m.seeks = kept
 }

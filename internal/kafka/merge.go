@@ -1,0 +1,187 @@
+package kafka
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+)
+
+// An application can make thousands of calls at once, as when each partition's hook seeks. A request for each
+// would occupy the connections for minutes. So only a few calls of a kind send their own requests. The others
+// wait until one of those has ended, and then share one. No call gets a response to a request that was sent
+// before it began.
+
+const (
+	// parallelReads is how many requests that only read can be under way for one kind of call.
+	parallelReads = 4
+	// parallelCommits is 1, because a shared request is retried even after one of its callers has given up.
+	// It must not overtake that caller's next commit.
+	parallelCommits = 1
+	// parallelPeeks is how many connections to one broker AwaitTurn admits.
+	parallelPeeks = 16
+)
+
+type mergedKey struct{}
+
+// HoldMerged is like Hold, for a call of the application. Concurrent calls with such contexts share their
+// requests for metadata, cross-checks, committed offsets and the offsets of single partitions.
+func (c *Client) HoldMerged(ctx context.Context) (_ context.Context, release func()) {
+	return c.Hold(context.WithValue(ctx, mergedKey{}, true))
+}
+
+func isMerged(ctx context.Context) bool { return ctx.Value(mergedKey{}) != nil }
+
+// mergers holds a merger for each kind of request.
+type mergers struct {
+	topics           merger[string, Topic]
+	checks           merger[string, struct{}]
+	offsets          merger[OffsetQuery, OffsetResult]
+	fetches, commits merger[Committed, Committed]
+}
+
+// merger combines the queries of concurrent calls. The zero value is ready to use.
+type merger[Q comparable, R any] struct {
+	mu     sync.Mutex
+	queues map[queueKey]*mergeQueue[Q, R]
+}
+
+// queueKey identifies the calls that can share a request. target is a leader or a group, or empty.
+type queueKey struct {
+	stay   *stay
+	target string
+}
+
+type mergeQueue[Q comparable, R any] struct {
+	running int
+	waiting map[*mergedCall[Q, R]]struct{}
+	delay   atomic.Pointer[error] // why a request is overdue, or nil
+}
+
+type mergedCall[Q comparable, R any] struct {
+	ctx     context.Context
+	queries []Q
+	done    chan struct{} // closed when results and err are set
+	results []R
+	err     error
+}
+
+// sendFunc returns a result for each query. After an error it may return none.
+type sendFunc[Q, R any] func(context.Context, []Q) ([]R, error)
+
+// do calls send, unless limit calls for the target are running. It then waits for a call of send with the
+// queries of all that wait. It returns no results if ctx ends first. ctx must come from HoldMerged.
+func (m *merger[Q, R]) do(ctx context.Context, c *Client, target string, limit int, queries []Q, send sendFunc[Q, R]) ([]R, error) {
+	key := queueKey{stayOf(ctx, nil), target}
+	m.mu.Lock()
+	q := m.queue(key)
+	if q.running < limit {
+		q.running++
+		m.mu.Unlock()
+		defer m.sendNext(c, key, send)
+		return send(q.noteDelays(ctx), queries)
+	}
+	call := &mergedCall[Q, R]{ctx: ctx, queries: queries, done: make(chan struct{})}
+	q.waiting[call] = struct{}{}
+	m.mu.Unlock()
+
+	select {
+	case <-call.done:
+		if ctx.Err() == nil { // otherwise the request may have been cancelled, which is not the caller's error
+			return call.results, call.err
+		}
+	case <-ctx.Done():
+	}
+	m.mu.Lock()
+	delete(q.waiting, call)
+	m.mu.Unlock()
+	if delay := q.delay.Load(); delay != nil {
+		return nil, c.endedOr(ctx, fmt.Errorf("%w: %w", ctx.Err(), *delay))
+	}
+	return nil, c.endedOr(ctx, ctx.Err())
+}
+
+// queue requires m.mu.
+func (m *merger[Q, R]) queue(key queueKey) *mergeQueue[Q, R] {
+	if m.queues == nil {
+		m.queues = map[queueKey]*mergeQueue[Q, R]{}
+	}
+	if m.queues[key] == nil {
+		m.queues[key] = &mergeQueue[Q, R]{waiting: map[*mergedCall[Q, R]]struct{}{}}
+	}
+	return m.queues[key]
+}
+
+// sendNext gives the place of a request that has ended to the waiting calls.
+func (m *merger[Q, R]) sendNext(c *Client, key queueKey, send sendFunc[Q, R]) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	q := m.queues[key]
+	calls := q.waiting
+	if len(calls) == 0 {
+		if q.running--; q.running == 0 {
+			delete(m.queues, key)
+		}
+		return
+	}
+	q.waiting = map[*mergedCall[Q, R]]struct{}{}
+	c.background(func() { // after Close, the calls end with their contexts
+		defer m.sendNext(c, key, send)
+		sendTogether(q.noteDelays(key.stay.ctx), calls, send)
+	})
+}
+
+// noteDelays keeps the reason for a delay, as the error of the calls that run out of time behind it.
+func (q *mergeQueue[Q, R]) noteDelays(ctx context.Context) context.Context {
+	return OnDelay(ctx, func(reason error) {
+		q.delay.Store(&reason)
+		reportDelay(ctx, reason)
+	})
+}
+
+// sendTogether sends each distinct query of the calls once. It gives up when all of the callers have.
+func sendTogether[Q comparable, R any](ctx context.Context, calls map[*mergedCall[Q, R]]struct{}, send sendFunc[Q, R]) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var left atomic.Int64
+	left.Store(int64(len(calls)))
+	var queries []Q
+	index := map[Q]int{}
+	for call := range calls {
+		defer context.AfterFunc(call.ctx, func() {
+			if left.Add(-1) == 0 {
+				cancel()
+			}
+		})()
+		for _, query := range call.queries {
+			if _, seen := index[query]; !seen {
+				index[query], queries = len(queries), append(queries, query)
+			}
+		}
+	}
+	results, err := send(ctx, queries)
+	for call := range calls {
+		for i := 0; i < len(call.queries) && len(results) > 0; i++ {
+			call.results = append(call.results, results[index[call.queries[i]]])
+		}
+		call.err = err
+		close(call.done)
+	}
+}
+
+// AwaitTurn limits the connections that short reads open to a partition's leader, because fetches cannot be
+// merged. The caller must call done after it has closed its FetchConn.
+func (c *Client) AwaitTurn(ctx context.Context, topic string, partition int32) (done func(), err error) {
+	leader, _ := c.Leader(topic, partition)
+	addr, known := c.address(leader.Leader)
+	if !known {
+		return func() {}, nil // the read will look for the leader
+	}
+	turns := c.pool(addr).turns
+	select {
+	case turns <- struct{}{}:
+		return func() { <-turns }, nil
+	case <-ctx.Done():
+		return nil, c.endedOr(ctx, fmt.Errorf("waiting for %d other reads from %s: %w", parallelPeeks, addr, ctx.Err()))
+	}
+}

@@ -331,7 +331,8 @@ func (c *Consumer) feed(p *partition) {
 	}
 	c.m.group.mu.Lock()
 	defer c.m.group.mu.Unlock()
-	c.m.notifyWaiters() // Marshaler.Claim waits for this
+	c.m.pinStarted = true // waking all callers for each partition would take quadratic time
+	clock.Notify(c.m.kick)
 }
 
 // pending explains why a claim has not fully started, or returns "".

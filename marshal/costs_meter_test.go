@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"runtime"
 	"slices"
@@ -26,6 +27,10 @@ import (
 )
 
 // This file measures calls for costs_test.go, and prints the results.
+
+// unlimited is the bandwidth of the links. With a limit, responses would arrive one by one. The fake clock stops while
+// a worker computes, so it would never find several to handle together.
+const unlimited = math.MaxInt64
 
 // cost is what one call has used.
 type cost struct {
@@ -51,7 +56,7 @@ type costRun struct {
 
 func newCostRun(t *testing.T, size int, roundTrip time.Duration) *costRun {
 	b := testenv.NewBroker(t, testutil.WithBrokers(3))
-	return &costRun{Broker: b, t: t, size: size, roundTrip: roundTrip, link: b.NewLink(testenv.Gigabit, roundTrip)}
+	return &costRun{Broker: b, t: t, size: size, roundTrip: roundTrip, link: b.NewLink(unlimited, roundTrip)}
 }
 
 func (r *costRun) options(client string) []marshal.Option {
@@ -160,7 +165,7 @@ func (r *costRun) command(line string) {
 	if args[0] != "groups" && args[0] != "peek" {
 		args = append(args, "-group", testenv.Group)
 	}
-	link := r.NewLink(testenv.Gigabit, r.roundTrip)
+	link := r.NewLink(unlimited, r.roundTrip)
 	r.measureOn(link, "marshal "+line, func(ctx context.Context) error {
 		var errs bytes.Buffer
 		if code := run(context.WithValue(ctx, networkKey{}, linkedNetwork{link, memnet.Of(r.t)}), args, io.Discard, &errs); code != 0 {
@@ -218,6 +223,7 @@ func printCosts(w io.Writer, workload string, sizes []int, costs []cost) {
 			before, last = last, c
 			return true
 		})
+		fmt.Fprint(w, strings.Repeat(" |", len(sizes)-1-slices.Index(sizes, last.size)))
 		fmt.Fprintf(w, " %.0f | %.1f | %d |\n", float64(last.cpu)/float64(max(before.cpu, minCPU)), float64(last.downloaded)/1e6, last.dials)
 	}
 }

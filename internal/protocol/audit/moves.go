@@ -2,7 +2,6 @@ package audit
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
@@ -38,6 +37,10 @@ type mover struct {
 	released map[lease.Key]cause
 	evicted  map[lease.InstanceID]cause
 	reset    []Move
+
+	// The topics of the member that subscribes was last asked about.
+	subscriber *lease.Instance
+	topics     map[string]bool
 }
 
 // TakeMoves is like log.Take, and passes each change of ownership to each. Records do not state why
@@ -87,9 +90,9 @@ func (m *mover) releaseCause(author *lease.Instance, k lease.Key) cause {
 		return cause{"drain", drain.By + " drained the owner" + reasonOf(drain)}
 	case m.rec.Release.Unfit:
 		return cause{"stall", "processing stalled at the owner"}
-	case !subscribes(author, k.Topic) && m.log.Extension().CannotConnect(author):
+	case !m.subscribes(author, k.Topic) && m.log.Extension().CannotConnect(author):
 		return cause{"unsubscribed", "the owner could not connect to its service"}
-	case !subscribes(author, k.Topic):
+	case !m.subscribes(author, k.Topic):
 		return cause{"unsubscribed", "the owner was shutting down or no longer consumed it"}
 	}
 	if ext := m.log.Extension(); ext.LoadRound().Start != 0 { // planning is costly, so only with load figures
@@ -101,10 +104,16 @@ func (m *mover) releaseCause(author *lease.Instance, k lease.Key) cause {
 }
 
 // subscribes reports whether one of a member's consumers subscribes to a topic.
-func subscribes(in *lease.Instance, topic string) bool {
-	return slices.ContainsFunc(in.Interests, func(i lease.Interest) bool {
-		return slices.ContainsFunc(i.Topics, func(t lease.TopicInterest) bool { return t.Topic == topic })
-	})
+func (m *mover) subscribes(in *lease.Instance, topic string) bool {
+	if m.subscriber != in { // a record can move thousands of topics
+		m.subscriber, m.topics = in, map[string]bool{}
+		for _, interest := range in.Interests {
+			for _, t := range interest.Topics {
+				m.topics[t.Topic] = true
+			}
+		}
+	}
+	return m.topics[topic]
 }
 
 func (m *mover) report(e *lease.Event) {
@@ -115,7 +124,7 @@ func (m *mover) report(e *lease.Event) {
 		why := cause{"unowned", "it had no owner"}
 		if !e.By.IsZero() {
 			why = restarted
-		} else if !subscribes(w.Instance(e.Instance), e.Key.Topic) {
+		} else if !m.subscribes(w.Instance(e.Instance), e.Key.Topic) {
 			why = cause{"manual", "the application claimed it manually"}
 		}
 		m.each(m.move("claim", e.Key, e.By, e.Instance, why))

@@ -120,6 +120,12 @@ func (r resolution) of(seq uint64) outcome {
 
 // resolve passes a resolution to each activity that may be waiting for a record.
 func (m *Member) resolve(r resolution) {
+	// Most activities visit all that they wait for. A Seek only shows them that earlier records had no effect, and
+	// the last of a run of Seeks shows that too.
+	if w := m.seeks.written; len(w) > 1 && w[0].seq == r.seq {
+		m.resolveSeeks(r)
+		return
+	}
 	m.resolveJoin(r)
 	m.resolveProgress(r)
 	m.resolveClaims(r)

@@ -1,0 +1,84 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+// Each measured call must also succeed, and must not suspend delivery.
+func TestRequestsAndConnectionsDoNotGrowWithThePartitions(t *testing.T) {
+	size := int(rounds.Count(3000, 300))
+	type limits struct{ requests, dials, roundTrips int64 }
+	for workload, calls := range map[string]map[string]limits{
+		"offsets": {
+			"GetPartitionOffsets, all at once": {250, 20, 30},
+			"CommitOffsets, all at once":       {100, 8, 15},
+			"Partitions, all at once":          {100, 8, 10},
+		},
+		"seeks": {
+			"SeekTime and the restarts":       {250, 12, 30},
+			"Seek, all at once":               {280, 30, 60},
+			"marshal seek -topic t -earliest": {250, 25, 70},
+			"marshal seek -topic t -latest":   {250, 25, 70},
+		},
+		"hooks": {
+			"Seek in OnAssigned":              {280, 30, 60},
+			"Peek and Progress in OnAssigned": {int64(2*size + 100), 80, int64(size/16 + 50)}, // each has its own fetch
+		},
+	} {
+		for _, c := range costsOf(t, workload, size, distant) {
+			if most, limited := calls[c.call]; limited {
+				delete(calls, c.call)
+				assert.LessOrEqual(t, c.requests, most.requests, "requests of %s", c.call)
+				assert.LessOrEqual(t, c.dials, most.dials, "connections of %s", c.call)
+				assert.LessOrEqual(t, c.roundTrips(), most.roundTrips, "round trips of %s", c.call)
+			}
+		}
+		assert.Empty(t, calls, "these were not measured")
+	}
+}
+
+// seekWithin runs marshal seek over a distant link, and returns all of its output.
+func (r *costRun) seekWithin(timeout time.Duration) (code int, out string) {
+	var stdout, stderr bytes.Buffer
+	ctx := context.WithValue(r.t.Context(), networkKey{}, linkedNetwork{Link: r.link})
+	line := fmt.Sprintf("seek -group %s -topic t -latest -force -brokers %s -timeout %v", testenv.Group, r.Addrs()[0], timeout)
+	return run(ctx, strings.Fields(line), &stdout, &stderr), stdout.String() + stderr.String()
+}
+
+func TestSeekThatRunsOutOfTimeSaysSoAndBlamesNoBroker(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		r := newCostRun(t, 3, distant)
+		m, _ := r.worker()
+		m.Terminate()
+		var seen string
+		for timeout := 5*distant + time.Millisecond; ; timeout += distant { // until it has connected, the broker may well be to blame
+			code, out := r.seekWithin(timeout)
+			if code == 0 {
+				break
+			}
+			require.Regexp(t, "timed out after|-timeout has expired", out)
+			require.NotRegexp(t, `127\.0\.0\.1|advertised`, out)
+			seen += out
+		}
+		for _, outcome := range []string{"3 of 3 offsets were not set", "3 of 3 offsets were not confirmed", "3 could not be copied"} {
+			assert.Contains(t, seen, outcome)
+		}
+
+		r.Faults().Add(testutil.Fault{Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.DelayRequests})
+		_, out := r.seekWithin(20 * time.Second)
+		assert.Regexp(t, `3 could not be copied.*127\.0\.0\.1`, out, "a broker that is silent is named")
+	})
+}

@@ -232,7 +232,7 @@ func (c *Consumer) Flush(ctx context.Context) error {
 	if c.Terminated() && (!c.lifecycle.InHook(ctx) || c.ctx.Err() != nil) {
 		return ErrTerminated
 	}
-	return c.flush(ctx)
+	return c.m.terminatedOr(c.flush(ctx))
 }
 
 func (c *Consumer) flush(ctx context.Context) error {

@@ -1,6 +1,8 @@
 package marshal
 
 import (
+	"runtime"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -87,5 +89,31 @@ func TestStalledPartitionsWithFullBuffersDoNotStarveOthers(t *testing.T) {
 			got := k.offsets("t", p)
 			assert.Equal(t, upTo(int64(len(got))), got, "messages must be in order, without gaps")
 		}
+	})
+}
+
+func TestTerminatedConsumersHoldNoFetchResponses(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		const consumers, backlog = 3, 4 << 20
+		b := newEnv(t)
+		m := b.marshaler("a")
+		for i := range consumers {
+			require.NoError(t, b.CreateTopic(strconv.Itoa(i), 1, nil))
+			_, err := b.Fill(strconv.Itoa(i), 0, backlog/1000, 1000)
+			require.NoError(t, err)
+		}
+		before := testenv.LiveHeap()
+		var terminated []*Consumer
+		for i := range consumers {
+			c := b.consumer(m, ConsumerOptions{}, strconv.Itoa(i))
+			eventually(t, "a backlog", func() bool {
+				bytes, _ := buffered(c)
+				return bytes > backlog/2
+			})
+			c.Terminate(i%2 == 0)
+			terminated = append(terminated, c)
+		}
+		assert.Less(t, testenv.LiveHeap()-before, int64(backlog))
+		runtime.KeepAlive(terminated)
 	})
 }

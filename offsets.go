@@ -384,8 +384,8 @@ func (c *Consumer) recordWithdrawals(ctx context.Context) {
 					}
 					if m.collected > seenIn[p] && m.withdrawalRecorded(p) {
 						delete(seenIn, p)
-						m.cluster.logger.Info(m.fields(), fmt.Sprintf("marshal: cannot verify the finished ranges of %s; "+
-							"their messages from offset %d are redelivered", problems.KeyName(p.key()), p.buffer.Status().Next))
+						m.cluster.logger.Info(m.fields(), fmt.Sprintf("marshal: cannot verify the finished ranges of %s, as can happen after "+
+							"leader elections or without topic IDs; their messages from offset %d are redelivered", problems.KeyName(p.key()), p.buffer.Status().Next))
 						p.buffer.ConfirmWithdrawal()
 					} else if !p.ended() {
 						done = false

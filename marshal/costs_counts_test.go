@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -50,11 +51,11 @@ func TestRequestsAndConnectionsDoNotGrowWithThePartitions(t *testing.T) {
 	}
 }
 
-// seekWithin runs marshal seek over a distant link, and returns all of its output.
-func (r *costRun) seekWithin(timeout time.Duration) (code int, out string) {
+// seek runs marshal seek over a distant link, and returns all of its output.
+func (r *costRun) seek(flags string) (code int, out string) {
 	var stdout, stderr bytes.Buffer
 	ctx := context.WithValue(r.t.Context(), networkKey{}, linkedNetwork{Link: r.link})
-	line := fmt.Sprintf("seek -group %s -topic t -latest -force -brokers %s -timeout %v", testenv.Group, r.Addrs()[0], timeout)
+	line := fmt.Sprintf("seek -group %s -topic t -brokers %s %s", testenv.Group, r.Addrs()[0], flags)
 	return run(ctx, strings.Fields(line), &stdout, &stderr), stdout.String() + stderr.String()
 }
 
@@ -63,9 +64,11 @@ func TestSeekThatRunsOutOfTimeSaysSoAndBlamesNoBroker(t *testing.T) {
 		r := newCostRun(t, 3, distant)
 		m, _ := r.worker()
 		m.Terminate()
+		// This makes each step long enough to be interrupted.
+		slow := r.Faults().Add(testutil.Fault{Keys: []kmsg.Key{kmsg.ListOffsets, kmsg.Produce, kmsg.OffsetCommit}, Do: testutil.DelayRequests, Delay: time.Second})
 		var seen string
-		for timeout := 5*distant + time.Millisecond; ; timeout += distant { // until it has connected, the broker may well be to blame
-			code, out := r.seekWithin(timeout)
+		for timeout := 5*distant + time.Millisecond; ; timeout += 3 * distant { // until it has connected, the broker may well be to blame
+			code, out := r.seek("-latest -timeout " + timeout.String())
 			if code == 0 {
 				break
 			}
@@ -77,8 +80,27 @@ func TestSeekThatRunsOutOfTimeSaysSoAndBlamesNoBroker(t *testing.T) {
 			assert.Contains(t, seen, outcome)
 		}
 
+		slow.Remove()
 		r.Faults().Add(testutil.Fault{Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.DelayRequests})
-		_, out := r.seekWithin(20 * time.Second)
+		_, out := r.seek("-latest")
 		assert.Regexp(t, `3 could not be copied.*127\.0\.0\.1`, out, "a broker that is silent is named")
+	})
+}
+
+func TestSeekSetsTheOtherPartitionsIfOneOffsetIsDeletedMeanwhile(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		r := newCostRun(t, 3, distant)
+		m, _ := r.worker()
+		m.Terminate()
+		var deleting sync.WaitGroup
+		defer deleting.Wait()
+		r.Kfake().ControlKey(kmsg.Produce.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) { // the command's Join
+			r.Kfake().DropControl()
+			deleting.Go(func() { assert.NoError(t, r.DeleteRecords("t", 1, 1)) })
+			return nil, nil, false
+		})
+		code, out := r.seek("-earliest")
+		assert.Equal(t, 1, code)
+		assert.Regexp(t, `\nt +0 +0 +0 *\nt +1 +0 +0 +marshal: seek t/1: valid offsets are 1 to 2, not 0.*\nt +2 +0 +0 *\n.*1 of 3 offsets were not set\n$`, out)
 	})
 }

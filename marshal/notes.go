@@ -13,6 +13,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/neterr"
 )
 
 // notef prints a note or warning on stderr, where it does not disturb -o json.
@@ -33,6 +34,8 @@ func (t *tool) noteTypos(c *sarama.Config) *sarama.Config {
 func (t *tool) noteUnreachable(reason error) {
 	advice := ""
 	switch op, ok := errors.AsType[*net.OpError](reason); {
+	case neterr.NoDescriptor(reason):
+		advice = "; raise the limit with ulimit -n"
 	case errors.Is(reason, kafka.ErrAdvertised): // it includes its advice
 	case errors.As(reason, new(*kafka.UnreachableError)):
 		advice = "; check -brokers and -config"

@@ -4,12 +4,14 @@ import (
 	"context"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
@@ -453,5 +455,32 @@ func TestSeekOverridesAnExternalCommitWithoutALiveOwner(t *testing.T) {
 			eventually(t, "three messages", func() bool { return k.count() >= 3 })
 			assert.Equal(t, []int64{7, 8, 9}, k.offsets("t", 0), "the next owner is %s", next)
 		}
+	})
+}
+
+// A topic can have a limit below the size of an append of all the seeks.
+func TestSeekTimeWritesSmallerAppendsIfTheBrokerRefusesLargeOnes(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		const partitions, limit = 500, 8 << 10
+		b := newEnvWith(t, testutil.WithTopic("t", partitions))
+		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
+		time.Sleep(time.Second)
+		var appends, refused atomic.Int32
+		b.Kfake().ControlKey(kmsg.Produce.Int16(), func(r kmsg.Request) (kmsg.Response, error, bool) {
+			b.Kfake().KeepControl()
+			appends.Add(1)
+			topic := r.(*kmsg.ProduceRequest).Topics[0]
+			if len(topic.Partitions[0].Records) <= limit {
+				return nil, nil, false
+			}
+			refused.Add(1)
+			return &kmsg.ProduceResponse{Version: r.GetVersion(), Topics: []kmsg.ProduceResponseTopic{{Topic: topic.Topic, Partitions: []kmsg.ProduceResponseTopicPartition{
+				{Partition: topic.Partitions[0].Partition, ErrorCode: kerr.MessageTooLarge.Code},
+			}}}}, nil, true
+		})
+		b.Faults().Add(testutil.Fault{Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Millisecond}) // so that the records queue up
+		require.NoError(t, c.SeekTime(within(t, patience), "t", time.Now()))
+		assert.Positive(t, refused.Load())
+		assert.Less(t, appends.Load(), int32(partitions/10))
 	})
 }

@@ -496,3 +496,41 @@ func TestCallsAfterTerminateStillLog(t *testing.T) {
 		eventually(t, "the reason is logged", func() bool { return seen.Has("info", "marshal: terminated") })
 	})
 }
+
+func TestCallThatIsUnderWayWhenTheClusterClosesReturnsErrTerminated(t *testing.T) {
+	type call func(context.Context, *marshal.Marshaler, *marshal.Consumer) error
+	for name, call := range map[string]call{
+		"Marshaler.Seek": func(ctx context.Context, m *marshal.Marshaler, _ *marshal.Consumer) error {
+			return m.Seek(ctx, "u", 0, 0)
+		},
+		"Consumer.Seek": func(ctx context.Context, _ *marshal.Marshaler, c *marshal.Consumer) error {
+			return c.Seek(ctx, "t", 0, 0)
+		},
+		"SeekTime": func(ctx context.Context, _ *marshal.Marshaler, c *marshal.Consumer) error {
+			return c.SeekTime(ctx, "t", time.Now())
+		},
+		"Claim": func(ctx context.Context, m *marshal.Marshaler, _ *marshal.Consumer) error {
+			_, err := m.Claim(ctx, "u", 0)
+			return err
+		},
+	} {
+		for _, silent := range []kmsg.Key{kmsg.Metadata, kmsg.ListOffsets, kmsg.Produce, kmsg.OffsetFetch} {
+			simulateSubtest(t, name+" waits for "+silent.Name(), func(t *testing.T) {
+				b := newEnv(t, "t", "u")
+				cluster, err := marshal.Dial("a", b.Addrs(), b.network(), marshal.WithLogger(testutil.Logger(t)))
+				require.NoError(t, err)
+				m, err := cluster.NewMarshaler("a", testGroup)
+				require.NoError(t, err)
+				c, err := m.NewConsumer([]string{"t"}, marshal.ConsumerOptions{})
+				require.NoError(t, err)
+				time.Sleep(time.Second)
+				b.Faults().Add(testutil.Fault{Keys: []kmsg.Key{silent}, Do: testutil.DelayRequests})
+				result := make(chan error, 1)
+				go func() { result <- call(t.Context(), m, c) }()
+				time.Sleep(time.Second)
+				cluster.Terminate()
+				assert.ErrorIs(t, <-result, marshal.ErrTerminated)
+			})
+		}
+	}
+}

@@ -547,3 +547,21 @@ func TestFollowerAcceptsAnOwnerThatHasSkippedFinishedRanges(t *testing.T) {
 		assert.False(t, e.logs.Has("warning", "OFFSET_OUT_OF_RANGE"))
 	})
 }
+
+// The ranges are recorded for the epoch of the first election. That has no records, so the second leader does not know it.
+func TestOwnerLogsThatItDropsRangesAfterTwoElectionsWithoutAWrite(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		e, o := newElectionEnv(t), marshal.ConsumerOptions{FinishedRanges: true, MaxBytes: 200, DrainTimeout: time.Second}
+		first := e.workerWith("first", "", o, false, failFirst(errDeclined))
+		time.Sleep(3 * time.Second)
+		e.electCleanly()
+		time.Sleep(3 * time.Second)
+		first.Terminate()
+		e.electCleanly()
+		w := e.worker("next", "", o)
+		e.WaitCommitted("t", 0, 100)
+		assert.ElementsMatch(t, upTo(100), w.read.offsets("t", 0))
+		time.Sleep(time.Second)
+		assert.Equal(t, 1, e.logs.Count("info", "cannot verify the finished ranges of t/0, as can happen after leader elections"))
+	})
+}

@@ -119,7 +119,8 @@ func (m *merger[Q, R]) sendNext(c *Client, key queueKey, send sendFunc[Q, R]) {
 	q := m.queues[key]
 	calls := q.waiting
 	if len(calls) == 0 {
-		if q.running--; q.running == 0 {
+		q.running--
+		if q.running == 0 {
 			delete(m.queues, key)
 		}
 		return

@@ -65,7 +65,7 @@ func (c *Client) listOffsets(ctx context.Context, qs []OffsetQuery) []OffsetResu
 	for try := 0; len(todo) > 0; try++ {
 		c.offsetsOnce(ctx, qs, results, todo)
 		todo = slices.DeleteFunc(todo, func(i int) bool { return !StaleMetadata(results[i].Err) })
-		if try == 1 || len(todo) == 0 {
+		if try == 1 || len(todo) == 0 || ctx.Err() != nil { // a refresh would fail, and blame another broker
 			break
 		}
 		var topics []string

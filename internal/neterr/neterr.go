@@ -6,7 +6,9 @@ package neterr
 
 import (
 	"errors"
+	"net"
 	"slices"
+	"strings"
 	"syscall"
 )
 
@@ -22,7 +24,12 @@ const (
 func InUse(err error) bool { return isAny(err, syscall.EADDRINUSE, wsaeaddrinuse) }
 
 // NoDescriptor reports whether err says that the process or the machine has too many open files.
-func NoDescriptor(err error) bool { return isAny(err, syscall.EMFILE, syscall.ENFILE, wsaemfile) }
+func NoDescriptor(err error) bool {
+	if lookup, ok := errors.AsType[*net.DNSError](err); ok { // it keeps only the text of its cause
+		return strings.Contains(lookup.Err, syscall.EMFILE.Error()) || strings.Contains(lookup.Err, syscall.ENFILE.Error())
+	}
+	return isAny(err, syscall.EMFILE, syscall.ENFILE, wsaemfile)
+}
 
 // Refused reports whether err says that nothing listens at the address.
 func Refused(err error) bool { return isAny(err, syscall.ECONNREFUSED, wsaeconnrefused) }

@@ -22,7 +22,8 @@ func (p Pending) Add(batch []*Seek) {
 // Remove undoes Add.
 func (p Pending) Remove(batch []*Seek) {
 	for _, s := range batch {
-		if p[s.Key] = slices.DeleteFunc(p[s.Key], func(other *Seek) bool { return other == s }); len(p[s.Key]) == 0 {
+		p[s.Key] = slices.DeleteFunc(p[s.Key], func(other *Seek) bool { return other == s })
+		if len(p[s.Key]) == 0 {
 			delete(p, s.Key)
 		}
 	}

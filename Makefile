@@ -21,6 +21,7 @@ DURATION ?= 900
 SEED ?= 1
 MINUTES ?= 30
 PACKAGE ?=
+SIZES ?= 100,1000,10000
 
 .PHONY: help
 help: ## List the targets
@@ -196,6 +197,10 @@ mutation: ## Mutate the protocol packages and check that their tests fail | PACK
 .PHONY: scale
 scale: ## Simulate up to 10,000 members and 500,000 partitions; compare times with the last release | QUICK=1 (smaller groups)
 	@.ci/scale $(if $(QUICK),-grid quick)
+
+.PHONY: costs
+costs: ## Print the CPU, requests and round trips of each call and command | SIZES=100,1000,10000 ONLY=regexp (of workloads)
+	go -C marshal test -count=1 -timeout 1h -run '^TestCosts$$/$(ONLY)' -sizes $(SIZES)
 
 .PHONY: nightly
 nightly: ## Run the checks that .ci/run leaves out, and long versions of the others (many hours) | QUICK=1 (short versions)

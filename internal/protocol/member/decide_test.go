@@ -154,6 +154,7 @@ func TestDroppingAClaimRemovesAllItsState(t *testing.T) {
 		m.heartbeat.dirty[part(i)] = &progress{Position: Position{Key: part(i)}}
 	}
 	m.drop(k, q)
+	m.forgetPositions(k)
 	assert.Equal(t, 1, c.draining)
 	assert.Len(t, c.byKey, 1)
 	assert.True(t, len(c.ready) == 0 && len(c.releasing) == 0 && len(c.reclaimed) == 0)

@@ -245,13 +245,13 @@ func (m *Member) stopLost() {
 			m.drop(k, c)
 		case c.release != 0:
 			m.stop(k, c, m.describeOwner(k))
-			m.forgetPositions(k)
 			c.lost = true
 		default:
 			m.stop(k, c, m.describeOwner(k))
 			m.drop(k, c)
 		}
 	}
+	m.forgetPositions(gone...)
 }
 
 // describeOwner says who owns a key now, for the application log.
@@ -299,7 +299,6 @@ func (m *Member) drop(k lease.Key, c *claim) {
 	delete(m.claims.ready, k)
 	delete(m.claims.releasing, k)
 	delete(m.claims.reclaimed, k)
-	m.forgetPositions(k)
 }
 
 // decision says what to do with a key that we hold.

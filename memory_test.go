@@ -94,7 +94,7 @@ func TestStalledPartitionsWithFullBuffersDoNotStarveOthers(t *testing.T) {
 
 func TestTerminatedConsumersHoldNoFetchResponses(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		const consumers, backlog = 3, 4 << 20
+		const consumers, backlog = 3, 8 << 20
 		b := newEnv(t)
 		m := b.marshaler("a")
 		for i := range consumers {
@@ -105,15 +105,15 @@ func TestTerminatedConsumersHoldNoFetchResponses(t *testing.T) {
 		before := testenv.LiveHeap()
 		var terminated []*Consumer
 		for i := range consumers {
-			c := b.consumer(m, ConsumerOptions{}, strconv.Itoa(i))
+			c := b.consumer(m, ConsumerOptions{MaxBufferedBytes: backlog / 2}, strconv.Itoa(i))
 			eventually(t, "a backlog", func() bool {
 				bytes, _ := buffered(c)
-				return bytes > backlog/2
+				return bytes > backlog/4
 			})
 			c.Terminate(i%2 == 0)
 			terminated = append(terminated, c)
 		}
-		assert.Less(t, testenv.LiveHeap()-before, int64(backlog))
+		assert.Less(t, testenv.LiveHeap()-before, int64(backlog/4))
 		runtime.KeepAlive(terminated)
 	})
 }

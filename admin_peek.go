@@ -26,11 +26,6 @@ func (a *Admin) Peek(ctx context.Context, topic string, partition int32, offset 
 		if offset < span.From || offset >= span.To {
 			return offsetOutside(span, offset)
 		}
-		done, err := a.cluster.client.AwaitTurn(ctx, topic, partition)
-		if err != nil {
-			return prefixed(err)
-		}
-		defer done()
 		span.From, span.To = offset, offset+1
 		err = reader.Scan(ctx, a.cluster.client, span, func(m *sarama.ConsumerMessage) bool {
 			found = new(*m)

@@ -81,9 +81,12 @@ func TestSeekThatRunsOutOfTimeSaysSoAndBlamesNoBroker(t *testing.T) {
 		}
 
 		slow.Remove()
-		r.Faults().Add(testutil.Fault{Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.DelayRequests})
-		_, out := r.seek("-latest")
-		assert.Regexp(t, `3 could not be copied.*127\.0\.0\.1`, out, "a broker that is silent is named")
+		for _, silent := range []kmsg.Key{kmsg.OffsetCommit, kmsg.Produce} {
+			r.Faults().Add(testutil.Fault{Keys: []kmsg.Key{silent}, Do: testutil.DelayRequests})
+			_, out := r.seek("-latest")
+			assert.Contains(t, out, silent.Name()+" at 127.0.0.1", "a broker that is silent is named")
+			assert.NotContains(t, out, "raise -timeout")
+		}
 	})
 }
 

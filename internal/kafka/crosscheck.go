@@ -25,8 +25,17 @@ const maxWitnesses = 3
 // It usually takes one request. It keeps the home if too few brokers respond in time, and uses at most
 // half of the time that ctx has left.
 func (c *Client) CrossCheck(ctx context.Context, topics ...string) (outdated bool) {
-	outdated, _ = c.crossCheck(ctx, topics, true)
-	return outdated
+	ctx, cancel := withHalfTheTime(ctx)
+	defer cancel()
+	if !isMerged(ctx) || len(topics) == 0 {
+		outdated, _ = c.crossCheck(ctx, topics, true)
+		return outdated
+	}
+	results, _ := c.merged.checks.do(ctx, c, "", topics, func(ctx context.Context, topics []string) ([]bool, error) {
+		outdated, _ := c.crossCheck(ctx, topics, true)
+		return slices.Repeat([]bool{outdated}, len(topics)), nil
+	})
+	return slices.Contains(results, true) // there are none if the time has run out
 }
 
 // crossCheck also reports whether the brokers that responded have settled the matter. Unless it is patient, it
@@ -34,8 +43,6 @@ func (c *Client) CrossCheck(ctx context.Context, topics ...string) (outdated boo
 func (c *Client) crossCheck(ctx context.Context, topics []string, patient bool) (outdated, witnessed bool) {
 	ctx, done := c.Hold(OnDelay(ctx, func(error) {})) // the caller does not depend on these brokers
 	defer done()
-	ctx, cancel := withHalfTheTime(ctx)
-	defer cancel()
 	home := c.cachedView(topics)
 	var dissenting []view
 	witnesses := c.witnesses(home)
@@ -76,19 +83,9 @@ func withHalfTheTime(ctx context.Context) (context.Context, context.CancelFunc) 
 
 // ConfirmLeaders cross-checks the cached leaders of some topics, and refreshes them if they are outdated.
 func (c *Client) ConfirmLeaders(ctx context.Context, topics ...string) {
-	// An error has a reason that fails the caller's next request too.
-	if isMerged(ctx) {
-		_, _ = c.merged.checks.do(ctx, c, "", parallelReads, topics, c.confirmLeaders)
-	} else {
-		_, _ = c.confirmLeaders(ctx, topics)
-	}
-}
-
-func (c *Client) confirmLeaders(ctx context.Context, topics []string) (_ []struct{}, err error) {
 	if c.CrossCheck(ctx, topics...) {
-		_, err = c.requestTopics(ctx, topics)
+		_, _ = c.Topics(ctx, topics...) // it fails only for reasons that fail the caller's next request too
 	}
-	return nil, err
 }
 
 // lookups counts the recent metadata requests.

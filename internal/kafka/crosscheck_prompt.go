@@ -47,7 +47,9 @@ func (c *Client) ConfirmLeadersPromptly(ctx context.Context, topics ...string) (
 
 // checkPromptly runs one check for ConfirmLeadersPromptly, and keeps its result.
 func (c *Client) checkPromptly(ctx context.Context, topics []string) (witnessed bool) {
-	outdated, witnessed := c.crossCheck(ctx, topics, false)
+	checking, cancel := withHalfTheTime(ctx)
+	defer cancel()
+	outdated, witnessed := c.crossCheck(checking, topics, false)
 	if outdated {
 		_, _ = c.Topics(ctx, topics...) // as in ConfirmLeaders
 	}

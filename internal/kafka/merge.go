@@ -10,14 +10,12 @@ import (
 // An application can make thousands of calls at once, as when each partition's hook seeks. A request for each
 // would occupy the connections for minutes. So only a few calls of a kind send their own requests. The others
 // wait until one of those has ended, and then share one. No call gets a response to a request that was sent
-// before it began.
+// before it began. A shared request goes on until all of its callers have given up.
 
 const (
-	// parallelReads is how many requests that only read can be under way for one kind of call.
-	parallelReads = 4
-	// parallelCommits is 1, because a shared request is retried even after one of its callers has given up.
-	// It must not overtake that caller's next commit.
-	parallelCommits = 1
+	// parallelCalls is how many requests can be under way for one kind of call. Up to that many calls do not
+	// depend on each other.
+	parallelCalls = 8
 	// parallelPeeks is how many connections to one broker AwaitTurn admits.
 	parallelPeeks = 16
 )
@@ -25,7 +23,7 @@ const (
 type mergedKey struct{}
 
 // HoldMerged is like Hold, for a call of the application. Concurrent calls with such contexts share their
-// requests for metadata, cross-checks, committed offsets and the offsets of single partitions.
+// requests for metadata, cross-checks, committed offsets and the offsets of partitions.
 func (c *Client) HoldMerged(ctx context.Context) (_ context.Context, release func()) {
 	return c.Hold(context.WithValue(ctx, mergedKey{}, true))
 }
@@ -35,7 +33,7 @@ func isMerged(ctx context.Context) bool { return ctx.Value(mergedKey{}) != nil }
 // mergers holds a merger for each kind of request.
 type mergers struct {
 	topics           merger[string, Topic]
-	checks           merger[string, struct{}]
+	checks           merger[string, bool]
 	offsets          merger[OffsetQuery, OffsetResult]
 	fetches, commits merger[Committed, Committed]
 }
@@ -46,7 +44,7 @@ type merger[Q comparable, R any] struct {
 	queues map[queueKey]*mergeQueue[Q, R]
 }
 
-// queueKey identifies the calls that can share a request. target is a leader or a group, or empty.
+// queueKey identifies the calls that can share a request. target is a leader's address or a group, or empty.
 type queueKey struct {
 	stay   *stay
 	target string
@@ -69,13 +67,13 @@ type mergedCall[Q comparable, R any] struct {
 // sendFunc returns a result for each query. After an error it may return none.
 type sendFunc[Q, R any] func(context.Context, []Q) ([]R, error)
 
-// do calls send, unless limit calls for the target are running. It then waits for a call of send with the
+// do calls send, unless parallelCalls calls for the target are running. It then waits for a call of send with the
 // queries of all that wait. It returns no results if ctx ends first. ctx must come from HoldMerged.
-func (m *merger[Q, R]) do(ctx context.Context, c *Client, target string, limit int, queries []Q, send sendFunc[Q, R]) ([]R, error) {
+func (m *merger[Q, R]) do(ctx context.Context, c *Client, target string, queries []Q, send sendFunc[Q, R]) ([]R, error) {
 	key := queueKey{stayOf(ctx, nil), target}
 	m.mu.Lock()
 	q := m.queue(key)
-	if q.running < limit {
+	if q.running < parallelCalls {
 		q.running++
 		m.mu.Unlock()
 		defer m.sendNext(c, key, send)
@@ -170,13 +168,12 @@ func sendTogether[Q comparable, R any](ctx context.Context, calls map[*mergedCal
 	}
 }
 
-// AwaitTurn limits the connections that short reads open to a partition's leader, because fetches cannot be
+// AwaitTurn limits the connections that calls with HoldMerged open to a broker, because their fetches cannot be
 // merged. The caller must call done after it has closed its FetchConn.
-func (c *Client) AwaitTurn(ctx context.Context, topic string, partition int32) (done func(), err error) {
-	leader, _ := c.Leader(topic, partition)
-	addr, known := c.address(leader.Leader)
-	if !known {
-		return func() {}, nil // the read will look for the leader
+func (c *Client) AwaitTurn(ctx context.Context, broker int32) (done func(), err error) {
+	addr, known := c.address(broker)
+	if !isMerged(ctx) || !known {
+		return func() {}, nil
 	}
 	turns := c.pool(addr).turns
 	select {

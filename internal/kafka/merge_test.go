@@ -53,7 +53,7 @@ func TestMergedCallsGetTheirOwnResults(t *testing.T) {
 			})
 		}
 		callers.Wait()
-		assert.EqualValues(t, 2*(parallelReads+1), requests.Load())
+		assert.EqualValues(t, 2*(parallelCalls+1), requests.Load())
 		synctest.Wait()
 		assert.Empty(t, k.client.merged.fetches.queues)
 	})
@@ -65,7 +65,7 @@ func TestMergedCallSeesWhatHappenedBeforeItBegan(t *testing.T) {
 		k.wire.delay(t, kmsg.Metadata, 0, 100*time.Millisecond)
 		var callers sync.WaitGroup
 		defer callers.Wait()
-		for range 10 {
+		for range 2 * parallelCalls {
 			callers.Go(func() { _, _ = k.client.Topics(k.merged(t, time.Second), "new") })
 		}
 		time.Sleep(50 * time.Millisecond)
@@ -104,6 +104,30 @@ func TestMergedCallsDoNotWaitForAnotherLeader(t *testing.T) {
 	})
 }
 
+func TestMergedCallsDoNotWaitForAPartitionThatHasMovedToASilentBroker(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		k := newFaultyCluster(t, 2)
+		require.NoError(t, k.MoveTopicPartition("t", 1, 0))
+		_, err := k.client.Topics(t.Context(), "t")
+		require.NoError(t, err)
+		require.NoError(t, k.MoveTopicPartition("t", 1, 1))
+		k.wire.delay(t, kmsg.ListOffsets, 0, 100*time.Millisecond)
+		k.ControlKey(int16(kmsg.ListOffsets), func(kmsg.Request) (kmsg.Response, error, bool) {
+			k.KeepControl()
+			return nil, nil, k.CurrentNode() == 1
+		})
+		var callers sync.WaitGroup
+		for _, partition := range append(make([]int32, 2*parallelCalls), 1) {
+			callers.Go(func() {
+				err := k.client.Offsets(k.merged(t, 5*time.Second), []OffsetQuery{{Topic: "t", Partition: partition, At: sarama.OffsetNewest}})[0].Err
+				assert.Equal(t, partition == 1, err != nil, "%v", err)
+			})
+			synctest.Wait()
+		}
+		callers.Wait()
+	})
+}
+
 func TestMergedCommitIsNotSentAfterItsCallerHasGivenUp(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		k := newFaultyCluster(t, 1)
@@ -112,7 +136,12 @@ func TestMergedCommitIsNotSentAfterItsCallerHasGivenUp(t *testing.T) {
 			return k.client.CommitOffsets(k.merged(t, limit), "g", []Committed{{Topic: "t", Partition: partition, Offset: 7}})
 		}
 		var callers sync.WaitGroup
-		callers.Go(func() { assert.NoError(t, commit(0, time.Minute)) })
+		require.NoError(t, commit(0, time.Minute)) // it finds the coordinator
+		k.client.pool(k.ListenAddrs()[0]).dialAhead(parallelCalls)
+		synctest.Wait()
+		for range parallelCalls {
+			callers.Go(func() { assert.NoError(t, commit(0, time.Minute)) })
+		}
 		synctest.Wait()
 		callers.Go(func() { assert.ErrorIs(t, commit(1, 500*time.Millisecond), context.DeadlineExceeded) })
 		callers.Go(func() { assert.ErrorIs(t, commit(2, 1500*time.Millisecond), context.DeadlineExceeded) })

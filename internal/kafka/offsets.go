@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 	"sync"
 
 	"github.com/IBM/sarama"
@@ -38,23 +37,6 @@ type OffsetResult struct {
 // that still fails for that reason gets a Retriable error, so that one partition without a leader
 // does not delay the others.
 func (c *Client) Offsets(ctx context.Context, qs []OffsetQuery) []OffsetResult {
-	otherPartition := func(q OffsetQuery) bool { return q.Topic != qs[0].Topic || q.Partition != qs[0].Partition }
-	if !isMerged(ctx) || len(qs) == 0 || slices.ContainsFunc(qs, otherPartition) {
-		return c.listOffsets(ctx, qs)
-	}
-	// Only calls with the same leader are merged, so that none waits for a broker that it does not need.
-	p, _ := c.Leader(qs[0].Topic, qs[0].Partition)
-	send := func(ctx context.Context, qs []OffsetQuery) ([]OffsetResult, error) {
-		return c.listOffsets(ctx, qs), nil
-	}
-	results, err := c.merged.offsets.do(ctx, c, strconv.Itoa(int(p.Leader)), parallelReads, qs, send)
-	if err != nil {
-		return slices.Repeat([]OffsetResult{{-1, offsetError(qs[0].Topic, qs[0].Partition, err)}}, len(qs))
-	}
-	return results
-}
-
-func (c *Client) listOffsets(ctx context.Context, qs []OffsetQuery) []OffsetResult {
 	ctx, done := c.beginCall(ctx)
 	defer done()
 	results := make([]OffsetResult, len(qs))
@@ -105,20 +87,54 @@ type listOffsets struct {
 	topics map[string]int         // index in Topics
 }
 
-// offsetsOnce sends the queries in todo to their known leaders, in parallel.
+// offsetsOnce sends the queries in todo to their known leaders, in parallel. A query without a known leader gets
+// its error at once.
 func (c *Client) offsetsOnce(ctx context.Context, qs []OffsetQuery, results []OffsetResult, todo []int) {
+	byLeader := map[string][]int{}
+	for _, i := range todo {
+		p, ok := c.Leader(qs[i].Topic, qs[i].Partition)
+		if addr, known := c.address(p.Leader); ok && known {
+			byLeader[addr] = append(byLeader[addr], i)
+		} else {
+			results[i] = OffsetResult{-1, offsetError(qs[i].Topic, qs[i].Partition, ErrNotLeader)}
+		}
+	}
 	var leaders sync.WaitGroup
-	for _, g := range c.byLeader(qs, results, todo) {
-		leaders.Go(func() { c.queryLeader(ctx, g, qs, results) })
+	for addr, own := range byLeader {
+		leaders.Go(func() {
+			queries := make([]OffsetQuery, len(own))
+			for n, i := range own {
+				queries[n] = qs[i]
+			}
+			for n, result := range c.askLeader(ctx, addr, queries, len(own) < len(qs)) {
+				results[own[n]] = result
+			}
+		})
 	}
 	leaders.Wait()
 }
 
-// queryLeader sends one leader's requests and stores the results in results.
-func (c *Client) queryLeader(ctx context.Context, g *leaderOffsets, qs []OffsetQuery, results []OffsetResult) {
-	own := 0
-	for _, r := range g.reqs {
-		own += len(r.of)
+// askLeader is queryLeader, together with other calls if ctx asks for that. Only a call that needs no other broker
+// shares its request, and it retries by itself. So none waits for a broker that it does not need.
+func (c *Client) askLeader(ctx context.Context, addr string, qs []OffsetQuery, partial bool) []OffsetResult {
+	if partial || !isMerged(ctx) {
+		return c.queryLeader(ctx, addr, qs, partial)
+	}
+	results, err := c.merged.offsets.do(ctx, c, addr, qs, func(ctx context.Context, qs []OffsetQuery) ([]OffsetResult, error) {
+		return c.queryLeader(ctx, addr, qs, false), nil
+	})
+	for _, q := range qs[len(results):] {
+		results = append(results, OffsetResult{-1, offsetError(q.Topic, q.Partition, err)})
+	}
+	return results
+}
+
+// queryLeader sends queries to their leader. partial means that the caller has others too.
+func (c *Client) queryLeader(ctx context.Context, addr string, qs []OffsetQuery, partial bool) []OffsetResult {
+	g, results := &leaderOffsets{addr: addr}, make([]OffsetResult, len(qs))
+	for i, q := range qs {
+		p, _ := c.Leader(q.Topic, q.Partition)
+		g.add(q, p.LeaderEpoch, i)
 	}
 	obsolete := func() bool {
 		for _, r := range g.reqs {
@@ -129,7 +145,7 @@ func (c *Client) queryLeader(ctx context.Context, g *leaderOffsets, qs []OffsetQ
 			}
 		}
 		// An unreachable broker must not hold up the results from the others.
-		return own < len(qs) && c.pool(g.addr).reachability() == unreachable
+		return partial && c.pool(g.addr).reachability() == unreachable
 	}
 	var err error
 	for _, r := range g.reqs {
@@ -145,28 +161,7 @@ func (c *Client) queryLeader(ctx context.Context, g *leaderOffsets, qs []OffsetQ
 			}
 		}
 	}
-}
-
-// byLeader builds the requests for the queries in todo. A query without a known leader gets its
-// error at once.
-func (c *Client) byLeader(qs []OffsetQuery, results []OffsetResult, todo []int) []*leaderOffsets {
-	var groups []*leaderOffsets
-	for _, i := range todo {
-		q := qs[i]
-		p, ok := c.Leader(q.Topic, q.Partition)
-		addr, known := c.address(p.Leader)
-		if !ok || !known {
-			results[i] = OffsetResult{-1, offsetError(q.Topic, q.Partition, ErrNotLeader)}
-			continue
-		}
-		at := slices.IndexFunc(groups, func(g *leaderOffsets) bool { return g.addr == addr })
-		if at < 0 {
-			at = len(groups)
-			groups = append(groups, &leaderOffsets{addr: addr})
-		}
-		groups[at].add(q, p.LeaderEpoch, i)
-	}
-	return groups
+	return results
 }
 
 // add puts query i into the first request that has its isolation level and does not list its

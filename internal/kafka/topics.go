@@ -37,7 +37,7 @@ func (c *Client) Topics(ctx context.Context, names ...string) (map[string]Topic,
 	if !isMerged(ctx) || len(names) != 1 || len(names[0]) > maxTopicName { // a broker may refuse a whole request for a long name
 		return c.requestTopics(ctx, names)
 	}
-	found, err := c.merged.topics.do(ctx, c, "", parallelReads, names, func(ctx context.Context, names []string) ([]Topic, error) {
+	found, err := c.merged.topics.do(ctx, c, "", names, func(ctx context.Context, names []string) ([]Topic, error) {
 		topics, err := c.requestTopics(ctx, names)
 		found := make([]Topic, len(names))
 		for i, name := range names {

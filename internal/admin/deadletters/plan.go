@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"github.com/IBM/sarama"
-	"golang.org/x/sync/errgroup"
 
 	"github.com/kafka-marshal/marshal/internal/admin/control"
 	"github.com/kafka-marshal/marshal/internal/consume/reader"
@@ -106,46 +105,41 @@ func (p *Plan) Compare(ctx context.Context, client *kafka.Client, readCommitted 
 		}
 	}
 	topics := map[string]kafka.Topic{}
-	for key := range byKey {
-		if _, known := topics[key.Topic]; !known {
+	var spans []reader.Span
+	for key, entries := range byKey {
+		topic, known := topics[key.Topic]
+		if !known {
 			var err error
-			if topics[key.Topic], err = reader.Describe(ctx, client, key.Topic); err != nil && !errors.Is(err, kafka.ErrUnknownTopic) {
+			if topic, err = reader.Describe(ctx, client, key.Topic); err != nil && !errors.Is(err, kafka.ErrUnknownTopic) {
 				return err
 			}
+			topics[key.Topic] = topic
+		}
+		if int(key.Partition) < len(topic.Partitions) {
+			spans = append(spans, reader.SpanOf(topic, key.Partition, readCommitted))
+		} else {
+			markCompared(entries)
 		}
 	}
-	comparisons, ctx := errgroup.WithContext(ctx)
-	comparisons.SetLimit(parallelComparisons)
-	for key, entries := range byKey {
-		comparisons.Go(func() error {
-			if topic := topics[key.Topic]; int(key.Partition) < len(topic.Partitions) {
-				if err := p.comparePartition(ctx, client, reader.SpanOf(topic, key.Partition, readCommitted), entries); err != nil {
-					return err
-				}
-			}
-			for _, e := range entries {
-				e.compared = true
-			}
-			return nil
-		})
-	}
-	return comparisons.Wait()
-}
-
-// parallelComparisons is how many partitions Compare reads at once. Each takes at least three round trips, and
-// holds a connection and a response.
-const parallelComparisons = 16
-
-// comparePartition compares the entries of one source partition, whose span is not measured yet.
-func (p *Plan) comparePartition(ctx context.Context, client *kafka.Client, span reader.Span, entries []*entry) error {
-	measured := []reader.Span{span}
-	if err := reader.Measure(ctx, client, measured); err != nil {
+	if err := reader.Measure(ctx, client, spans); err != nil {
 		return err
 	}
-	span = measured[0]
-	span.From = max(span.From, entries[0].Offset)
-	c := comparison{key: entries[0].Key, waiting: p.waiting, ahead: entries, latest: map[uint64][]*entry{}}
-	return reader.Scan(ctx, client, span, c.visit)
+	for _, span := range spans {
+		key := lease.Key{Topic: span.Topic, Partition: span.Partition}
+		c := comparison{key: key, waiting: p.waiting, ahead: byKey[key], latest: map[uint64][]*entry{}}
+		span.From = max(span.From, c.ahead[0].Offset)
+		if err := reader.Scan(ctx, client, span, c.visit); err != nil {
+			return err
+		}
+		markCompared(byKey[key])
+	}
+	return nil
+}
+
+func markCompared(entries []*entry) {
+	for _, e := range entries {
+		e.compared = true
+	}
 }
 
 // comparison follows one source partition.

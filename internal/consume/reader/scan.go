@@ -30,8 +30,7 @@ func (s Span) String() string { return fmt.Sprintf("%s/%d", problems.Printable(s
 type progressKey struct{}
 
 // OnProgress returns a context whose scans call progress after each fetch that advances. That lets
-// a caller limit the time without progress, instead of the time of a scan of unknown length. Calls of
-// progress can be concurrent.
+// a caller limit the time without progress, instead of the time of a scan of unknown length.
 func OnProgress(ctx context.Context, progress func()) context.Context {
 	return context.WithValue(ctx, progressKey{}, progress)
 }
@@ -127,6 +126,7 @@ type scanner struct {
 	client  *kafka.Client
 	visit   func(*sarama.ConsumerMessage) bool
 	conn    *kafka.FetchConn
+	endTurn func() // see kafka.Client.AwaitTurn; nil without a turn
 	decoder records.Reader
 	failed  bool // the last fetch failed, so the leader or the partition's bounds may have changed
 }
@@ -175,6 +175,9 @@ func (s *scanner) fetch(ctx context.Context) (err error) {
 		return kafka.ErrNotLeader
 	}
 	if s.conn == nil {
+		if s.endTurn, err = s.client.AwaitTurn(ctx, leader.Leader); err != nil {
+			return err
+		}
 		settings := kafka.FetchSettings{MinBytes: 1, MaxBytes: scanBytes, ReadCommitted: s.ReadCommitted, LeaderOnly: true}
 		if s.conn, err = s.client.OpenFetch(ctx, leader.Leader, settings); err != nil {
 			return err
@@ -226,5 +229,9 @@ func (s *scanner) disconnect() {
 	if s.conn != nil {
 		_ = s.conn.Close() // never fails
 		s.conn = nil
+	}
+	if s.endTurn != nil {
+		s.endTurn()
+		s.endTurn = nil
 	}
 }

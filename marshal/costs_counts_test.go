@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal/internal/testenv"
@@ -64,23 +65,14 @@ func TestSeekThatRunsOutOfTimeSaysSoAndBlamesNoBroker(t *testing.T) {
 		r := newCostRun(t, 3, distant)
 		m, _ := r.worker()
 		m.Terminate()
-		// This makes each step long enough to be interrupted.
-		slow := r.Faults().Add(testutil.Fault{Keys: []kmsg.Key{kmsg.ListOffsets, kmsg.Produce, kmsg.OffsetCommit}, Do: testutil.DelayRequests, Delay: time.Second})
-		var seen string
-		for timeout := 5*distant + time.Millisecond; ; timeout += 3 * distant { // until it has connected, the broker may well be to blame
+		for timeout := 5*distant + time.Millisecond; ; timeout += distant { // until it has connected, the broker may well be to blame
 			code, out := r.seek("-latest -timeout " + timeout.String())
 			if code == 0 {
 				break
 			}
 			require.Regexp(t, "timed out after|-timeout has expired", out)
 			require.NotRegexp(t, `127\.0\.0\.1|advertised`, out)
-			seen += out
 		}
-		for _, outcome := range []string{"3 of 3 offsets were not set", "3 of 3 offsets were not confirmed", "3 could not be copied"} {
-			assert.Contains(t, seen, outcome)
-		}
-
-		slow.Remove()
 		for _, silent := range []kmsg.Key{kmsg.OffsetCommit, kmsg.Produce} {
 			r.Faults().Add(testutil.Fault{Keys: []kmsg.Key{silent}, Do: testutil.DelayRequests})
 			_, out := r.seek("-latest")
@@ -90,18 +82,53 @@ func TestSeekThatRunsOutOfTimeSaysSoAndBlamesNoBroker(t *testing.T) {
 	})
 }
 
+// stoppedGroup returns a run in which the group has read the three partitions of t. It calls change once a command
+// has joined the group.
+func stoppedGroup(t *testing.T, change func(*costRun)) *costRun {
+	r := newCostRun(t, 3, time.Millisecond)
+	m, _ := r.worker()
+	m.Terminate()
+	var changing sync.WaitGroup
+	t.Cleanup(changing.Wait)
+	r.Kfake().ControlKey(kmsg.Produce.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) {
+		r.Kfake().DropControl()
+		changing.Go(func() { change(r) })
+		return nil, nil, false
+	})
+	return r
+}
+
+func TestSeekSaysHowFarItHasComeWhenTimeRunsOut(t *testing.T) {
+	for slow, want := range map[kmsg.Key]string{
+		kmsg.ListOffsets: "3 of 3 offsets were not set", kmsg.Produce: "3 of 3 offsets were not confirmed", kmsg.OffsetCommit: "3 could not be copied",
+	} {
+		simulateSubtest(t, slow.Name(), func(t *testing.T) {
+			r := stoppedGroup(t, func(r *costRun) {
+				r.Faults().Add(testutil.Fault{Keys: []kmsg.Key{slow}, Do: testutil.DelayRequests, Delay: 1500 * time.Millisecond})
+			})
+			_, out := r.seek("-latest -timeout 1s")
+			assert.Regexp(t, want+".*timed out after 1s; raise -timeout\n$", out)
+		})
+	}
+}
+
+func TestSeekNamesOnlyThePartitionThatWasNotCopied(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		r := stoppedGroup(t, func(r *costRun) {
+			r.OnResponse(func(response kmsg.Response) {
+				if commit, ok := response.(*kmsg.OffsetCommitResponse); ok {
+					commit.Topics[0].Partitions[0].ErrorCode = kerr.OffsetMetadataTooLarge.Code
+				}
+			})
+		})
+		_, out := r.seek("-latest")
+		assert.Contains(t, out, "3 of 3 offsets were set and the group resumes there, but 1 could not be copied")
+	})
+}
+
 func TestSeekSetsTheOtherPartitionsIfOneOffsetIsDeletedMeanwhile(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		r := newCostRun(t, 3, distant)
-		m, _ := r.worker()
-		m.Terminate()
-		var deleting sync.WaitGroup
-		defer deleting.Wait()
-		r.Kfake().ControlKey(kmsg.Produce.Int16(), func(kmsg.Request) (kmsg.Response, error, bool) { // the command's Join
-			r.Kfake().DropControl()
-			deleting.Go(func() { assert.NoError(t, r.DeleteRecords("t", 1, 1)) })
-			return nil, nil, false
-		})
+		r := stoppedGroup(t, func(r *costRun) { assert.NoError(t, r.DeleteRecords("t", 1, 1)) })
 		code, out := r.seek("-earliest")
 		assert.Equal(t, 1, code)
 		assert.Regexp(t, `\nt +0 +0 +0 *\nt +1 +0 +0 +marshal: seek t/1: valid offsets are 1 to 2, not 0.*\nt +2 +0 +0 *\n.*1 of 3 offsets were not set\n$`, out)

@@ -224,6 +224,10 @@ func printCosts(w io.Writer, workload string, sizes []int, costs []cost) {
 			return true
 		})
 		fmt.Fprint(w, strings.Repeat(" |", len(sizes)-1-slices.Index(sizes, last.size)))
-		fmt.Fprintf(w, " %.0f | %.1f | %d |\n", float64(last.cpu)/float64(max(before.cpu, minCPU)), float64(last.downloaded)/1e6, last.dials)
+		growth := ""
+		if before.size > 0 {
+			growth = fmt.Sprintf("%.0f", float64(last.cpu)/float64(max(before.cpu, minCPU)))
+		}
+		fmt.Fprintf(w, " %s | %.1f | %d |\n", growth, float64(last.downloaded)/1e6, last.dials)
 	}
 }

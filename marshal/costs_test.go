@@ -356,11 +356,14 @@ func deadLetterCosts(r *costRun) {
 	})
 	r.measure("SetConcurrency and SetRateLimit", func(context.Context) error { return errors.Join(c.SetConcurrency(64), c.SetRateLimit(1e9)) })
 	time.Sleep(time.Second)
-	for _, line := range []string{
-		"deadletters", "deadletters -superseded", "why", "replay -topic t -partition 1 -offset 0", "replay -error bad*b", "discard -all",
-	} {
-		r.command(line)
+	r.command("deadletters")
+	r.command("replay -topic t -partition 1 -offset 0")
+	if r.size <= 1000 || r.roundTrip == 0 { // these need round trips for each partition; see docs/scale.md
+		r.command("deadletters -superseded")
+		r.command("replay -error bad*b")
 	}
+	r.command("why")
+	r.command("discard -all")
 }
 
 func readerCosts(r *costRun) {

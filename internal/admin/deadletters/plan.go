@@ -105,7 +105,6 @@ func (p *Plan) Compare(ctx context.Context, client *kafka.Client, readCommitted 
 		}
 	}
 	topics := map[string]kafka.Topic{}
-	var spans []reader.Span
 	for key, entries := range byKey {
 		topic, known := topics[key.Topic]
 		if !known {
@@ -116,30 +115,27 @@ func (p *Plan) Compare(ctx context.Context, client *kafka.Client, readCommitted 
 			topics[key.Topic] = topic
 		}
 		if int(key.Partition) < len(topic.Partitions) {
-			spans = append(spans, reader.SpanOf(topic, key.Partition, readCommitted))
-		} else {
-			markCompared(entries)
+			if err := p.comparePartition(ctx, client, reader.SpanOf(topic, key.Partition, readCommitted), entries); err != nil {
+				return err
+			}
 		}
-	}
-	if err := reader.Measure(ctx, client, spans); err != nil {
-		return err
-	}
-	for _, span := range spans {
-		key := lease.Key{Topic: span.Topic, Partition: span.Partition}
-		c := comparison{key: key, waiting: p.waiting, ahead: byKey[key], latest: map[uint64][]*entry{}}
-		span.From = max(span.From, c.ahead[0].Offset)
-		if err := reader.Scan(ctx, client, span, c.visit); err != nil {
-			return err
+		for _, e := range entries {
+			e.compared = true
 		}
-		markCompared(byKey[key])
 	}
 	return nil
 }
 
-func markCompared(entries []*entry) {
-	for _, e := range entries {
-		e.compared = true
+// comparePartition compares the entries of one source partition, whose span is not measured yet.
+func (p *Plan) comparePartition(ctx context.Context, client *kafka.Client, span reader.Span, entries []*entry) error {
+	measured := []reader.Span{span}
+	if err := reader.Measure(ctx, client, measured); err != nil {
+		return err
 	}
+	span = measured[0]
+	span.From = max(span.From, entries[0].Offset)
+	c := comparison{key: entries[0].Key, waiting: p.waiting, ahead: entries, latest: map[uint64][]*entry{}}
+	return reader.Scan(ctx, client, span, c.visit)
 }
 
 // comparison follows one source partition.

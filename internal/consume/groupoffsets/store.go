@@ -135,6 +135,8 @@ type Seek struct {
 	Next    int64
 	Token   int64 // the fencing token of the record
 	Unowned bool
+
+	Settled bool // set by CommitSeeks if it has committed the offset, or need not
 }
 
 // CommitSeeks commits the sought offsets of unowned partitions; an owner commits its own. It also
@@ -165,5 +167,14 @@ func (s *Store) CommitSeeks(ctx context.Context, seeks []Seek) error {
 			checked[topic] = true
 		}
 	}
-	return s.Commit(ctx, slices.DeleteFunc(commits, func(c Offset) bool { return !c.due && c.Stray == nil }))
+	commits = slices.DeleteFunc(commits, func(c Offset) bool { return !c.due && c.Stray == nil })
+	err := s.Commit(ctx, commits)
+	failed := map[lease.Key]bool{}
+	for _, c := range commits {
+		failed[lease.Key{Topic: c.Topic, Partition: c.Partition}] = c.Err != nil
+	}
+	for i := range seeks {
+		seeks[i].Settled = !failed[seeks[i].Key]
+	}
+	return err
 }

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/IBM/sarama"
 
@@ -29,6 +30,7 @@ type Seek struct {
 	token   int64 // the fencing token of its record
 	free    bool  // the partition had no owner
 	newest  bool  // no later seek superseded it
+	copied  bool  // Kafka's offset needs no further update
 }
 
 // New returns a Seek without a topic ID.
@@ -74,7 +76,7 @@ func (s *Seek) Outcome(batch error) error {
 		return fmt.Errorf("marshal: seek %s: %w", problems.KeyName(s.Key), s.Err)
 	case s.applied && interrupted:
 		return &UncommittedError{unconfirmed.Cause}
-	case s.applied && commitFailed:
+	case s.applied && commitFailed && !s.copied:
 		return uncommitted
 	case s.applied:
 		return nil
@@ -119,14 +121,21 @@ func Failures(batch []*Seek) error {
 	return failed.Wrap("marshal: seek")
 }
 
-// ToCommit returns the seeks whose offsets belong in Kafka.
-func ToCommit(batch []*Seek) (applied []groupoffsets.Seek) {
-	for _, s := range batch {
-		if s.applied && s.newest {
-			applied = append(applied, groupoffsets.Seek{Key: s.Key, TopicID: s.TopicID, Next: s.Next, Token: s.token, Unowned: s.free})
-		}
+// Commit updates Kafka's offsets after seeks were read back.
+func Commit(ctx context.Context, store *groupoffsets.Store, batch []*Seek) error {
+	batch = slices.DeleteFunc(slices.Clone(batch), func(s *Seek) bool { return !s.applied || !s.newest })
+	applied := make([]groupoffsets.Seek, len(batch))
+	for i, s := range batch {
+		applied[i] = groupoffsets.Seek{Key: s.Key, TopicID: s.TopicID, Next: s.Next, Token: s.token, Unowned: s.free}
 	}
-	return applied
+	err := store.CommitSeeks(ctx, applied)
+	for i, s := range batch {
+		s.copied = applied[i].Settled
+	}
+	if err != nil {
+		return &UncommittedError{err}
+	}
+	return nil
 }
 
 // Locate gives each seek the ID of its topic and an offset that its partition has, or else an error. It returns

@@ -27,10 +27,6 @@ const maxWitnesses = 3
 func (c *Client) CrossCheck(ctx context.Context, topics ...string) (outdated bool) {
 	ctx, cancel := withHalfTheTime(ctx)
 	defer cancel()
-	if !isMerged(ctx) || len(topics) == 0 {
-		outdated, _ = c.crossCheck(ctx, topics, true)
-		return outdated
-	}
 	results, _ := c.merged.checks.do(ctx, c, "", topics, func(ctx context.Context, topics []string) ([]bool, error) {
 		outdated, _ := c.crossCheck(ctx, topics, true)
 		return slices.Repeat([]bool{outdated}, len(topics)), nil

@@ -3,6 +3,7 @@ package kafka
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 )
@@ -68,8 +69,11 @@ type mergedCall[Q comparable, R any] struct {
 type sendFunc[Q, R any] func(context.Context, []Q) ([]R, error)
 
 // do calls send, unless parallelCalls calls for the target are running. It then waits for a call of send with the
-// queries of all that wait. It returns no results if ctx ends first. ctx must come from HoldMerged.
+// queries of all that wait. It returns no results if ctx ends first. Without HoldMerged, it only calls send.
 func (m *merger[Q, R]) do(ctx context.Context, c *Client, target string, queries []Q, send sendFunc[Q, R]) ([]R, error) {
+	if !isMerged(ctx) {
+		return send(ctx, queries)
+	}
 	key := queueKey{stayOf(ctx, nil), target}
 	m.mu.Lock()
 	q := m.queue(key)
@@ -79,7 +83,8 @@ func (m *merger[Q, R]) do(ctx context.Context, c *Client, target string, queries
 		defer m.sendNext(c, key, send)
 		return send(q.noteDelays(ctx), queries)
 	}
-	call := &mergedCall[Q, R]{ctx: ctx, queries: queries, done: make(chan struct{})}
+	// The shared request may still read the queries after this call has given up.
+	call := &mergedCall[Q, R]{ctx: ctx, queries: slices.Clone(queries), done: make(chan struct{})}
 	q.waiting[call] = struct{}{}
 	m.mu.Unlock()
 

@@ -117,8 +117,8 @@ func (c *Client) offsetsOnce(ctx context.Context, qs []OffsetQuery, results []Of
 // askLeader is queryLeader, together with other calls if ctx asks for that. Only a call that needs no other broker
 // shares its request, and it retries by itself. So none waits for a broker that it does not need.
 func (c *Client) askLeader(ctx context.Context, addr string, qs []OffsetQuery, partial bool) []OffsetResult {
-	if partial || !isMerged(ctx) {
-		return c.queryLeader(ctx, addr, qs, partial)
+	if partial {
+		return c.queryLeader(ctx, addr, qs, true)
 	}
 	results, err := c.merged.offsets.do(ctx, c, addr, qs, func(ctx context.Context, qs []OffsetQuery) ([]OffsetResult, error) {
 		return c.queryLeader(ctx, addr, qs, false), nil

@@ -11,6 +11,8 @@ import (
 
 	"github.com/IBM/sarama"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // Topic is the metadata of a topic.
@@ -34,7 +36,7 @@ type Partition struct {
 // It updates the cached brokers and leaders, by which other calls are routed. Without names, it
 // updates only the brokers. It sends only names, so ctx need not be bound to a cluster.
 func (c *Client) Topics(ctx context.Context, names ...string) (map[string]Topic, error) {
-	if !isMerged(ctx) || len(names) != 1 || len(names[0]) > maxTopicName { // a broker may refuse a whole request for a long name
+	if len(names) != 1 || len(names[0]) > lease.MaxTopicName { // a broker may refuse a whole request for a long name
 		return c.requestTopics(ctx, names)
 	}
 	found, err := c.merged.topics.do(ctx, c, "", names, func(ctx context.Context, names []string) ([]Topic, error) {
@@ -50,8 +52,6 @@ func (c *Client) Topics(ctx context.Context, names ...string) (map[string]Topic,
 	}
 	return map[string]Topic{names[0]: found[0]}, nil
 }
-
-const maxTopicName = 249
 
 func (c *Client) requestTopics(ctx context.Context, names []string) (map[string]Topic, error) {
 	ctx, done := c.Hold(ctx)

@@ -135,6 +135,16 @@ func (c *Consumer) Position(topic string, partition int32) (int64, bool) {
 	return 0, false
 }
 
+// startedPartitionsOf returns the startedPartitions of one topic.
+func (c *Consumer) startedPartitionsOf(topic string) (parts []*partition) {
+	c.m.group.mu.Lock()
+	defer c.m.group.mu.Unlock()
+	for cl := range c.byTopic[topic] {
+		parts = append(parts, cl.partitions()...)
+	}
+	return parts
+}
+
 // startedPartition returns one of startedPartitions, or nil.
 func (c *Consumer) startedPartition(topic string, id int32) *partition {
 	c.m.group.mu.Lock()

@@ -69,11 +69,12 @@ func BatchOr(ctx context.Context, s *Seek) []*Seek {
 // Outcome returns the error of one seek, given that of its batch. It wraps problems.ErrSeekUnconfirmed if the
 // seek may still take effect, and problems.ErrSeekUncommitted if Kafka's offset may be the old one.
 func (s *Seek) Outcome(batch error) error {
+	if s.Err != nil {
+		return fmt.Errorf("marshal: seek %s: %w", problems.KeyName(s.Key), s.Err)
+	}
 	unconfirmed, interrupted := errors.AsType[*UnconfirmedError](batch)
 	uncommitted, commitFailed := errors.AsType[*UncommittedError](batch)
 	switch {
-	case s.Err != nil:
-		return fmt.Errorf("marshal: seek %s: %w", problems.KeyName(s.Key), s.Err)
 	case s.applied && interrupted:
 		return &UncommittedError{unconfirmed.Cause}
 	case s.applied && commitFailed && !s.copied:

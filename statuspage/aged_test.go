@@ -27,7 +27,7 @@ func TestGroupListFinishesASlowFirstScanThenReadsOnlyNewRecords(t *testing.T) {
 		require.NoError(t, err)
 		defer cluster.Terminate()
 		page := New(cluster.Admin())
-		summaries := func() []summaryView { return getView[summariesView](t, page, "/?data=summaries").Groups }
+		summaries := func() []listedGroup { return listed(t, page) }
 
 		require.Equal(t, http.StatusServiceUnavailable, get(page, "/?data=groups").Code)
 		time.Sleep(80 * time.Second)
@@ -36,8 +36,10 @@ func TestGroupListFinishesASlowFirstScanThenReadsOnlyNewRecords(t *testing.T) {
 
 		before := link.Downloaded()
 		neighbours.Age(summariesInterval, 800)
+		summaries() // starts the refresh, which the slow link makes longer than a request waits
+		time.Sleep(slowRead)
 		for _, g := range summaries()[1:] {
-			assert.Equal(t, "running", g.Status, g.Name)
+			assert.Equal(t, 1, g.Members, g.Name)
 		}
 		assert.Less(t, link.Downloaded()-before, 2*(b.ShardBytes(shard)-size), "a refresh must download only the new records, once, and each group's metadata")
 	})

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"net/http"
 	"net/http/httptest"
-	"sync"
 	"testing"
 	"time"
 
@@ -26,6 +25,14 @@ func TestBrowser(t *testing.T) {
 		"mounts": testMounts, "group list": testGroupList, "worker": testWorker, "healthy": testHealthy, "broken": testBroken,
 		"empty": testEmpty, "keyboard": testKeyboard, "stale": testStale, "large": testLarge, "dead letters": testDeadLetters,
 		"dead letters in the group list": testDeadLettersInGroupList,
+
+		"list with a cut broker": testListInOutage(testutil.Cut), "list with a frozen broker": testListInOutage(testutil.Freeze),
+		"unreadable group in the list": testUnreadableGroupInList, "paused topic": testPausedTopic, "copied command": testCopiedCommand,
+		"dead letters in an outage": testDeadLettersInOutage, "only worker dies": testOnlyWorkerDies, "service fails": testServiceFails,
+		"list on a phone": testListOnPhone, "list order": testListOrder,
+
+		"link to the only group": testLinkToOnlyGroup, "link to a partition": testLinkToPartition, "no false alarms": testNoFalseAlarms,
+		"details follow the filter": testDetailsFollowFilter, "details on a phone": testDetailsOnPhone,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, browser.newTab(t)) })
 	}
@@ -96,37 +103,24 @@ func testWorker(t *testing.T, p *tab) {
 
 // testDeadLetters follows the page of a real group through a bad deploy, a replay and a discard.
 func testDeadLetters(t *testing.T, p *tab) {
-	broker := testutil.NewCluster(t, testutil.WithTopic("pay", 1), testutil.WithTopic("pay.dlq", 2))
-	_, err := broker.Fill("pay", 0, 500, 10)
-	require.NoError(t, err)
-	m, err := marshal.NewMarshaler("w1", "billing", broker.Addrs(), marshal.WithLogger(testutil.Logger(t)))
-	require.NoError(t, err)
-	defer m.Terminate()
-	c, err := m.NewConsumer([]string{"pay"}, marshal.ConsumerOptions{})
-	require.NoError(t, err)
-	ctx, stop := context.WithCancel(t.Context())
-	var running sync.WaitGroup
-	defer running.Wait()
-	defer stop()
-	running.Go(func() {
-		assert.NoError(t, c.Run(ctx, func(ctx context.Context, msg *marshal.Message) error {
-			if msg.Offset < 20 || !marshal.IsReplay(ctx) {
-				return marshal.Permanent(errors.New("invalid"))
-			}
-			return nil
-		}, marshal.RunOptions{DeadLetterTopic: "pay.dlq"}))
+	m := startWorker(t, startBroker(t, 125), "w1", "billing", func(ctx context.Context, msg *marshal.Message) error {
+		if msg.Offset < 5 || !marshal.IsReplay(ctx) {
+			return marshal.Permanent(errHandler)
+		}
+		return nil
 	})
 	p.open(serve(t, New(m.Admin(), m.GroupID())).URL)
-	for _, text := range []string{"500 dead letters waiting", "The oldest is pay/0 offset", "marshal deadletters -group billing"} {
+	for _, text := range []string{"500 dead letters waiting", "The oldest is pay/", "marshal deadletters -group billing"} {
 		p.await("#letters", text)
 	}
 	p.await("#problems", "Healthy")
+	p.expect("$$('#problems .ok').length", "0")
 	p.screenshot("letters")
 
-	_, err = m.Admin().Replay(ctx, "billing", marshal.DeadLetterFilter{}, marshal.ReplayOptions{})
+	_, err := m.Admin().Replay(t.Context(), "billing", marshal.DeadLetterFilter{}, marshal.ReplayOptions{})
 	require.NoError(t, err)
 	p.await("#letters", "20 dead letters waiting")
-	_, err = m.Admin().Discard(ctx, "billing", marshal.DeadLetterFilter{}, marshal.ControlOptions{})
+	_, err = m.Admin().Discard(t.Context(), "billing", marshal.DeadLetterFilter{}, marshal.ControlOptions{})
 	require.NoError(t, err)
 	p.await("#letters", "No dead letters waiting")
 	p.screenshot("no-letters")
@@ -145,6 +139,7 @@ func testDeadLettersInGroupList(t *testing.T, p *tab) {
 func testHealthy(t *testing.T, p *tab) {
 	show(p, newFakeSource(4, 2, 6))
 	p.await("main > :first-child", "No problems")
+	p.await("#problems .ok", "Healthy")
 	p.await("#rates", "/s")
 	p.expect("$$('#letters').length", "0")
 	p.await("#totals", "Lag time")
@@ -219,11 +214,10 @@ func testKeyboard(t *testing.T, p *tab) {
 	p.press("Enter")
 	p.expect("$('#map .cell').matches('.heat-3')", "true")
 	p.tabTo("#map")
-	const selected = "$('#details h3').firstChild.data"
 	p.press("Home", "ArrowRight", "ArrowDown")
-	p.expect(selected, "topic-0/7")
+	p.expect(detailsTitle, "topic-0/7")
 	p.press("End", "ArrowLeft")
-	p.expect(selected, "topic-1/10")
+	p.expect(detailsTitle, "topic-1/10")
 
 	p.press("/")
 	p.call("Input.insertText", params{"text": "topic-1/1"}, nil)
@@ -266,12 +260,12 @@ func testLarge(t *testing.T, p *tab) {
 	p.expect("$$('#map .error')"+cells, "50")
 	p.eval("$('#map').focus()")
 	p.press("Home", "ArrowDown", "ArrowRight")
-	p.expect("$('#details h3').firstChild.data", "topic-0/131")
+	p.expect(detailsTitle, "topic-0/131")
 	p.eval(`{
 		const {x, y, width} = $('#map [aria-selected]').getBoundingClientRect();
 		$('#map svg').dispatchEvent(new MouseEvent('click', {clientX: x + width / 2 + 7, clientY: y + width / 2}));
 	}`)
-	p.expect("$('#details h3').firstChild.data", "topic-0/132")
+	p.expect(detailsTitle, "topic-0/132")
 	p.expect("$('#members .client').textContent", "worker-17")
 	p.eval("$('#map').blur()")
 	p.screenshot("large")

@@ -17,7 +17,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-const patience = 90 * time.Second
+const (
+	patience   = 90 * time.Second
+	phoneWidth = 390
+)
 
 type params = map[string]any
 
@@ -26,6 +29,7 @@ type chromium struct {
 	requests, responses *os.File
 	reader              *bufio.Reader
 	lastID              int
+	navigations         int // of all tabs
 }
 
 func startChromium(t *testing.T) *chromium {
@@ -77,6 +81,7 @@ func (c *chromium) newTab(t *testing.T) *tab {
 	})
 	p.call("Runtime.enable", params{}, nil)
 	p.call("Performance.enable", params{}, nil)
+	p.call("Page.enable", params{}, nil)
 	p.call("Log.enable", params{}, nil)
 	p.call("Emulation.setFocusEmulationEnabled", params{"enabled": true}, nil)
 	p.resize(1280)
@@ -104,6 +109,9 @@ func (p *tab) call(method string, arguments params, result any) {
 		if message.Method == "Runtime.exceptionThrown" || message.Params.Entry.Source == "security" {
 			p.t.Fatalf("the page reported %s", data)
 		}
+		if message.Method == "Page.frameNavigated" {
+			p.navigations++
+		}
 		if message.ID == p.lastID {
 			require.Empty(p.t, string(message.Error), method)
 			if result != nil {
@@ -115,6 +123,17 @@ func (p *tab) call(method string, arguments params, result any) {
 }
 
 func (p *tab) open(url string) { p.call("Page.navigate", params{"url": url}, nil) }
+
+// navigate runs a script that leaves the page, and waits for the next one. Until then, eval could fail.
+func (p *tab) navigate(script string) {
+	p.t.Helper()
+	before := p.navigations
+	p.eval("setTimeout(() => { const $ = (selector) => document.querySelector(selector); " + script + " }, 0)")
+	for start := time.Now(); p.navigations == before; time.Sleep(10 * time.Millisecond) {
+		require.Less(p.t, time.Since(start), patience, "%s did not leave the page", script)
+		p.call("Browser.getVersion", params{}, nil) // reads the events
+	}
+}
 
 func (p *tab) resize(width int) {
 	p.call("Emulation.setDeviceMetricsOverride", params{"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false}, nil)
@@ -139,9 +158,15 @@ func (p *tab) eval(expression string) string {
 // await waits until the selected element contains the text.
 func (p *tab) await(selector, text string) {
 	p.t.Helper()
-	for start := time.Now(); p.eval(fmt.Sprintf("$(%q)?.textContent.includes(%q)", selector, text)) != "true"; {
+	p.until(fmt.Sprintf("$(%q)?.textContent.includes(%q)", selector, text))
+}
+
+// until waits until a JavaScript expression is true.
+func (p *tab) until(expression string) {
+	p.t.Helper()
+	for start := time.Now(); p.eval(expression) != "true"; {
 		if time.Since(start) > patience {
-			p.t.Fatalf("%s does not contain %q. The page says:\n%s", selector, text, p.eval("document.body.innerText"))
+			p.t.Fatalf("%s is not true. The page says:\n%s", expression, p.eval("document.body.innerText"))
 		}
 		time.Sleep(100 * time.Millisecond)
 	}

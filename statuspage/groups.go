@@ -1,15 +1,13 @@
 package statuspage
 
 import (
+	"cmp"
 	"context"
-	"encoding/json"
-	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
-	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/admin/control"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 )
 
@@ -17,106 +15,147 @@ const (
 	summariesInterval = 10 * time.Second
 	maxSummaries      = 200 // further groups are listed by name only
 	parallelSummaries = 4
+	listPatience      = 2 * time.Second // how long the list waits for a read before it goes on without it
 )
 
-// summariesView has a line for each group. It is a feed of its own, so that a group that is slow to
-// read does not delay the list of names.
-type summariesView struct {
-	Groups []summaryView `json:"groups"`
+// A groupList keeps the last figures of each group. Each has its own sampler, so that a group that
+// cannot be read holds up no other.
+type groupList struct {
+	source source
+	rows   atomic.Pointer[[]*groupRow]
+	all    sampler[struct{}] // reads all rows
 }
 
-type summaryView struct {
-	Name       string `json:"name"`
-	Status     string `json:"status"` // running, stopped or unreadable
-	Members    int    `json:"members"`
-	Partitions int    `json:"partitions"`
-	Owned      int    `json:"owned"`
-	Lag        int64  `json:"lag,string"`
-	Errors     int    `json:"errors"`
-	Warnings   int    `json:"warnings"`
-	backlog
-	Letters *lettersView `json:"letters"` // nil until they have been counted
+type groupRow struct {
+	name    string
+	summary sampler[summaryView]
+	letters letterCounter               // only the read of all rows uses it
+	counted atomic.Pointer[lettersView] // the latest result of letters
 }
 
-func (h *handler) summarizeGroups(ctx context.Context) (summariesView, error) {
-	var list groupsView
-	if s := h.groups.get(ctx); s.json == nil {
-		return summariesView{}, s.err
-	} else if err := json.Unmarshal(s.json, &list); err != nil {
-		return summariesView{}, err
+type listView struct {
+	Time   int64     `json:"time"`
+	Groups []rowView `json:"groups"`
+}
+
+type rowView struct {
+	Name         string       `json:"name"`
+	*summaryView              // nil until the group has been read
+	Time         int64        `json:"time,omitempty"`    // of the summary
+	Failure      string       `json:"failure,omitempty"` // why there is no newer one
+	Letters      *lettersView `json:"letters"`           // nil until they have been counted
+}
+
+func newGroupList(src source) *groupList {
+	l := &groupList{source: src}
+	l.rows.Store(new([]*groupRow))
+	l.all = sampler[struct{}]{interval: summariesInterval, read: l.readAll}
+	return l
+}
+
+// read returns the last figures of the groups. It succeeds only if it has just read one of them, so the
+// list notices an outage as soon as a group's page does. Calls must not overlap.
+func (l *groupList) read(ctx context.Context, names []string) (listView, error) {
+	rows := l.setNames(names[:min(len(names), maxSummaries)])
+	l.all.get(ctx, 0)
+	if err := l.readAny(ctx, rows); err != nil {
+		return listView{}, err
 	}
-	ctx = deadletters.WithMemo(ctx)
-	groups := make([]summaryView, min(len(list.Names), maxSummaries))
-	var wg sync.WaitGroup
-	for first := range parallelSummaries {
-		wg.Go(func() {
-			for i := first; i < len(groups); i += parallelSummaries {
-				groups[i] = h.summarize(ctx, list.Names[i])
+	l.all.get(ctx, listPatience)
+	view := listView{Time: time.Now().UnixMilli(), Groups: make([]rowView, len(rows))}
+	for i, r := range rows {
+		view.Groups[i] = r.view()
+	}
+	return view, nil
+}
+
+// setNames adds and removes rows, and returns them.
+func (l *groupList) setNames(names []string) []*groupRow {
+	known := map[string]*groupRow{}
+	for _, r := range *l.rows.Load() {
+		known[r.name] = r
+	}
+	rows := make([]*groupRow, len(names))
+	for i, name := range names {
+		if rows[i] = known[name]; rows[i] == nil {
+			rows[i] = &groupRow{name: name}
+			rows[i].summary = sampler[summaryView]{interval: sampleInterval, read: func(ctx context.Context) (summaryView, error) {
+				return summarize(ctx, l.source, name)
+			}}
+		}
+	}
+	l.rows.Store(&rows)
+	return rows
+}
+
+func (l *groupList) readAll(ctx context.Context) (struct{}, error) {
+	ctx = deadletters.WithMemo(context.WithoutCancel(ctx)) // each read and count has its own time limit
+	rows := *l.rows.Load()
+	inParallel(rows, func(r *groupRow) { r.summary.get(ctx, listPatience) })
+	countListedLetters(ctx, l.source, rows)
+	return struct{}{}, nil
+}
+
+// readAny checks that Kafka can be read. It tries one group after another until a read succeeds, and
+// does not wait for a slow one. It fails if all reads do, or if one fails after slowRead.
+func (l *groupList) readAny(ctx context.Context, rows []*groupRow) error {
+	if len(rows) == 0 {
+		_, err := l.source.Groups(ctx)
+		return err
+	}
+	began, results, failures := time.Now(), make(chan error, len(rows)), 0
+	for untried := cheapestFirst(rows); ; {
+		if len(untried) > 0 {
+			r := untried[0]
+			untried = untried[1:]
+			go func() { results <- r.summary.get(ctx, readTimeout).err }()
+		}
+		select {
+		case err := <-results:
+			if failures++; err == nil || failures == len(rows) || time.Since(began) >= slowRead {
+				return err
 			}
-		})
+		case <-time.After(listPatience):
+		}
 	}
-	wg.Wait()
-	h.listedLetters.fill(ctx, h.source, groups)
-	return summariesView{groups}, nil
 }
 
-func (h *handler) summarize(ctx context.Context, name string) (v summaryView) {
-	unreadable := summaryView{Name: name, Status: "unreadable", Members: unknown, Lag: unknown, backlog: unknownBacklog}
-	defer func() {
-		if recover() != nil { // as in takeSample; the group's own page shows the cause
-			v = unreadable
-		}
-	}()
-	s, err := h.source.State(ctx, name)
-	if err != nil || s.Unreadable != "" {
-		return unreadable
-	}
-	partitions := partitionViews(&s, groupLoad{})
-	v = summaryView{Name: name, Status: "running", Members: running(&s), Partitions: len(partitions), Lag: unknown, backlog: totalBacklog(partitions)}
-	if v.Members == 0 {
-		v.Status = "stopped"
-	}
-	for _, p := range partitions {
-		if v.Lag = addKnown(v.Lag, p.Lag); p.Owner != "" {
-			v.Owned++
+// cheapestFirst orders groups by their number of partitions, and puts those that cannot be read last.
+func cheapestFirst(rows []*groupRow) []*groupRow {
+	var readable, failing []*groupRow
+	partitions := map[*groupRow]int{}
+	for _, r := range rows {
+		if s := r.summary.latest(); s.err == nil {
+			readable, partitions[r] = append(readable, r), s.value.Partitions
+		} else {
+			failing = append(failing, r)
 		}
 	}
-	for _, p := range groupProblems(&s) {
-		switch p.Severity {
-		case "error":
-			v.Errors++
-		case "warning":
-			v.Warnings++
-		}
+	slices.SortStableFunc(readable, func(a, b *groupRow) int { return cmp.Compare(partitions[a], partitions[b]) })
+	return append(readable, failing...)
+}
+
+func (r *groupRow) view() rowView {
+	v, s := rowView{Name: r.name, Letters: r.counted.Load()}, r.summary.latest()
+	if !s.time.IsZero() {
+		v.summaryView, v.Time = &s.value, s.time.UnixMilli()
+	}
+	if s.err != nil {
+		v.Failure = errorText(s.err)
 	}
 	return v
 }
 
-func running(s *marshal.GroupState) (members int) {
-	for _, in := range s.Instances {
-		if !in.Parked && !in.Overdue && !control.IsCommand(in.Client) {
-			members++
-		}
+// inParallel calls use for the rows in order, a few at a time.
+func inParallel(rows []*groupRow, use func(*groupRow)) {
+	var wg sync.WaitGroup
+	turns := make(chan struct{}, parallelSummaries)
+	for _, r := range rows {
+		turns <- struct{}{}
+		wg.Go(func() {
+			defer func() { <-turns }()
+			use(r)
+		})
 	}
-	return members
-}
-
-// groupProblems returns the problems of a group. If it has stopped, one stands for all of its partitions.
-func groupProblems(s *marshal.GroupState) []marshal.Problem {
-	lacksWorker := func(p marshal.Problem) bool {
-		return slices.Contains([]string{"no_workers", "owner_dead", "owner_parked"}, p.Code)
-	}
-	worst := slices.IndexFunc(s.Problems, lacksWorker)
-	if worst < 0 || running(s) > 0 {
-		return s.Problems
-	}
-	others := slices.DeleteFunc(slices.Clone(s.Problems), lacksWorker)
-	workers := slices.DeleteFunc(slices.Clone(s.Instances), func(in marshal.InstanceState) bool { return control.IsCommand(in.Client) })
-	stopped := s.Problems[worst]
-	stopped.Code, stopped.Topic, stopped.Partition, stopped.Client = "group_stopped", "", -1, ""
-	if stopped.Text = "no worker is running"; len(workers) > 0 {
-		last := slices.MaxFunc(workers, func(a, b marshal.InstanceState) int { return a.LastHeartbeat.Compare(b.LastHeartbeat) })
-		stopped.Text += fmt.Sprintf("; the last heartbeat was %v ago, from %s", max(s.Time.Sub(last.LastHeartbeat), 0).Round(time.Second), last.Client)
-	}
-	return slices.Insert(others, worst, stopped)
+	wg.Wait()
 }

@@ -4,74 +4,36 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 )
 
 // listCountTime is how long one update of the list starts counts of dead letters.
 const listCountTime = 2 * time.Second
 
-// listedLetters keeps the counts of dead letters for the list of groups. If one update cannot repeat
-// all of them, the groups take turns. The cost of an update therefore does not grow with their number.
-type listedLetters struct {
-	counters map[string]*letterCounter
+// countListedLetters repeats the counts that have been due for longest. If it cannot repeat all of
+// them, the groups take turns. The cost of an update therefore does not grow with their number.
+func countListedLetters(ctx context.Context, src source, rows []*groupRow) {
+	due := slices.DeleteFunc(slices.Clone(rows), func(r *groupRow) bool {
+		return time.Now().Before(r.letters.due) || r.summary.latest().err != nil
+	})
+	slices.SortStableFunc(due, func(a, b *groupRow) int { return a.letters.due.Compare(b.letters.due) })
+	end := time.Now().Add(listCountTime)
+	inParallel(due, func(r *groupRow) {
+		if time.Now().Before(end) {
+			r.countLetters(ctx, src)
+		}
+	})
 }
 
-// fill repeats the counts that have been due for longest, and gives each readable group its latest count.
-func (l *listedLetters) fill(ctx context.Context, src source, groups []summaryView) {
-	counters := map[string]*letterCounter{}
-	var due []string
-	for _, g := range groups {
-		if g.Status == "unreadable" {
-			continue
-		}
-		c := l.counters[g.Name]
-		if c == nil {
-			c = &letterCounter{}
-		}
-		if counters[g.Name] = c; !time.Now().Before(c.due) {
-			due = append(due, g.Name)
-		}
-	}
-	l.counters = counters
-	slices.SortStableFunc(due, func(a, b string) int { return counters[a].due.Compare(counters[b].due) })
-	l.count(ctx, src, due)
-	for i := range groups {
-		if c := counters[groups[i].Name]; c != nil && !c.due.IsZero() {
-			groups[i].Letters = new(c.last)
-		}
-	}
-}
-
-// count counts for as many of the groups as listCountTime allows, in order.
-func (l *listedLetters) count(ctx context.Context, src source, groups []string) {
-	queue, end := make(chan string, len(groups)), time.Now().Add(listCountTime)
-	for _, name := range groups {
-		queue <- name
-	}
-	close(queue)
-	var wg sync.WaitGroup
-	for range parallelSummaries {
-		wg.Go(func() {
-			for name := range queue {
-				if !time.Now().Before(end) {
-					return
-				}
-				l.countOne(ctx, src, name)
-			}
-		})
-	}
-	wg.Wait()
-}
-
-func (l *listedLetters) countOne(ctx context.Context, src source, group string) {
-	c := l.counters[group]
+func (r *groupRow) countLetters(ctx context.Context, src source) {
+	c := &r.letters
 	defer func() {
-		if cause := recover(); cause != nil { // as in takeSample
-			c.last, c.due = lettersView{HasTopic: true, AtLeast: true, Failure: fmt.Sprint("panic: ", cause)}, time.Now().Add(lettersRetry)
+		if cause := recover(); cause != nil { // as in readSafely
+			c.record(lettersView{HasTopic: true, AtLeast: true, Failure: fmt.Sprint("panic: ", cause)}, 0)
 		}
+		r.counted.Store(new(c.last))
 	}()
-	if !c.read(ctx, src, group).HasTopic { // that changes only with a deploy
+	if !c.read(ctx, src, r.name).HasTopic { // that changes only with a deploy
 		c.due = time.Now().Add(lettersRetry)
 	}
 }

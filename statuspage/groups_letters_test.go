@@ -3,8 +3,6 @@ package statuspage
 import (
 	"context"
 	"errors"
-	"fmt"
-	"iter"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,57 +10,12 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 )
 
-// manyGroups is a source with healthy groups named g0, g1 and so on. A group that is not in letters has
-// no dead-letter topic.
-type manyGroups struct {
-	*fakeSource
-	names   []string
-	letters map[string]fakeDeadLetters
-	counts  map[string]int // the number of DeadLetters calls for each group
-}
-
-type fakeDeadLetters struct {
-	waiting int
-	err     error // returned after the dead letters; context.DeadlineExceeded makes the call hang
-}
-
-func newManyGroups(n int) *manyGroups {
-	m := &manyGroups{fakeSource: newFakeSource(1, 1, 1), letters: map[string]fakeDeadLetters{}, counts: map[string]int{}}
-	for i := range n {
-		m.names = append(m.names, fmt.Sprint("g", i))
-	}
-	return m
-}
-
-func (m *manyGroups) Groups(context.Context) (marshal.GroupList, error) {
-	return marshal.GroupList{Names: m.names}, nil
-}
-
-func (m *manyGroups) State(ctx context.Context, _ string) (marshal.GroupState, error) {
-	return m.fakeSource.State(ctx, "billing")
-}
-
-func (m *manyGroups) DeadLetters(ctx context.Context, group string, filter marshal.DeadLetterFilter) iter.Seq2[*marshal.DeadLetter, error] {
-	one := &fakeSource{lettersErr: deadletters.ErrNoTopic}
-	m.edit(func() {
-		m.counts[group]++
-		if c, ok := m.letters[group]; ok {
-			one.lettersErr = c.err
-			for offset := range int64(c.waiting) {
-				one.letters = append(one.letters, newDeadLetter(offset, time.Now()))
-			}
-		}
-	})
-	return one.DeadLetters(ctx, group, filter)
-}
-
 // listedDeadLetters returns each group's dead-letter count, as the list of groups shows it.
 func listedDeadLetters(t *testing.T, h *handler) (counts []*lettersView) {
-	for _, g := range getView[summariesView](t, h, "/?data=summaries").Groups {
+	for _, g := range listed(t, h) {
 		counts = append(counts, g.Letters)
 	}
 	return counts
@@ -97,11 +50,11 @@ func TestGroupListSpreadsSlowDeadLetterCountingOverSeveralRefreshes(t *testing.T
 		}
 		h := newHandler(src)
 		for update := 1; update <= updates; update++ {
-			start := time.Now()
+			get(h, listURL)
+			time.Sleep(deadletters.TallyLimit + sampleInterval)
 			for i, c := range listedDeadLetters(t, h) {
 				assert.Equal(t, i < update*parallelSummaries, c != nil, "group %d in update %d", i, update)
 			}
-			assert.Equal(t, deadletters.TallyLimit, time.Since(start))
 			time.Sleep(summariesInterval)
 		}
 	})

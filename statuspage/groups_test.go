@@ -1,7 +1,10 @@
 package statuspage
 
 import (
+	"errors"
+	"net/http"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -10,30 +13,105 @@ import (
 	"github.com/kafka-marshal/marshal"
 )
 
-func TestGroupListSummarizesEachGroup(t *testing.T) {
-	src := newFakeSource(2, 1, 2)
-	src.state.Keys[0].Unfinished, src.state.Keys[0].LagTime = 43, time.Minute
-	src.state.Keys[1].Unfinished, src.state.Keys[1].LagTime = -1, -1
-	src.state.Problems = []marshal.Problem{{Severity: "error"}, {Severity: "warning"}, {Severity: "info"}}
-	assert.Equal(t, []summaryView{
-		{Name: "a&b #<i>", Status: "unreadable", Members: unknown, Lag: unknown, backlog: unknownBacklog},
-		{Name: "billing", Status: "running", Members: 2, Partitions: 2, Owned: 2, Lag: 2052, Errors: 1, Warnings: 1, backlog: backlog{43, 60_000}, Letters: &lettersView{}},
-	}, getView[summariesView](t, newHandler(src), "/?data=summaries").Groups)
-	assert.Len(t, getView[summariesView](t, newHandler(src, "billing"), "/?data=summaries").Groups, 1)
+const pollInterval = 2 * time.Second // that of the browser
+
+// listedGroup is a rowView that can be decoded, which an embedded pointer to an unexported type prevents.
+type listedGroup struct {
+	summaryView
+	Name, Failure string
+	Time          int64
+	Letters       *lettersView
 }
 
-func TestStoppedGroupIsShownAsOneProblem(t *testing.T) {
-	src := newFakeSource(1, 1, 3)
-	for i, code := range []string{"no_workers", "owner_dead", "owner_dead"} {
-		src.state.Problems = append(src.state.Problems, marshal.Problem{Code: code, Severity: "error", Topic: "topic-0", Partition: int32(i)})
-	}
-	assert.Len(t, getView[stateView](t, newHandler(src), stateURL).Problems, 3, "a worker is running")
+func listed(t *testing.T, h http.Handler) []listedGroup {
+	t.Helper()
+	return getView[struct{ Groups []listedGroup }](t, h, listURL).Groups
+}
 
-	src.state.Instances[0].Overdue = true
-	src.state.Instances = append(src.state.Instances, marshal.InstanceState{Client: "marshal-replay-YUTC2JWV", Status: "alive", LastHeartbeat: time.Now().Add(time.Second)})
-	assert.Equal(t, "stopped", getView[summariesView](t, newHandler(src, "billing"), "/?data=summaries").Groups[0].Status, "a marshal command must not count as a worker")
-	problems := getView[stateView](t, newHandler(src), stateURL).Problems
-	require.Len(t, problems, 1)
-	assert.Equal(t, "group_stopped", problems[0].Code)
-	assert.Contains(t, problems[0].Text, "from worker-0")
+// pollList polls as a browser does, for d or until the list has an error. It returns that error.
+func pollList(h http.Handler, d time.Duration) (failure string) {
+	for end := time.Now().Add(d); failure == "" && time.Now().Before(end); {
+		time.Sleep(pollInterval)
+		failure = get(h, listURL).Header().Get(errorHeader)
+	}
+	return failure
+}
+
+func TestGroupListSummarizesEachGroup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		src, now := newFakeSource(2, 1, 2), time.Now().UnixMilli()
+		src.state.Keys[0].Unfinished, src.state.Keys[0].LagTime = 43, time.Minute
+		src.state.Keys[1].Unfinished, src.state.Keys[1].LagTime = -1, -1
+		src.state.Problems = []marshal.Problem{{Severity: "error"}, {Severity: "warning"}, {Severity: "info"}}
+		groups := listed(t, newHandler(src))
+		require.Len(t, groups, 2)
+		assert.Contains(t, groups[0].Failure, "a&b #<i>")
+		assert.Zero(t, groups[0].Time)
+		assert.Equal(t, listedGroup{
+			Name: "billing", Time: now, Letters: &lettersView{Time: now},
+			summaryView: summaryView{Members: 2, Partitions: 2, Owned: 2, Lag: 2052, Errors: 1, Warnings: 1, backlog: backlog{43, 60_000}},
+		}, groups[1])
+		assert.Len(t, listed(t, newHandler(src, "billing")), 1)
+	})
+}
+
+func TestGroupListTurnsStaleAsSoonAsAGroupsPageDoes(t *testing.T) {
+	for _, hang := range []bool{false, true} {
+		for _, groups := range []int{1, 7, maxSummaries} {
+			synctest.Test(t, func(t *testing.T) {
+				src := newManyGroups(groups)
+				h := newHandler(src, src.names...)
+				require.Empty(t, pollList(h, 3*pollInterval))
+
+				src.edit(func() { src.hang, src.err = hang, errors.New("refused") })
+				start := time.Now()
+				assert.Regexp(t, map[bool]string{false: "refused", true: "still%20trying"}[hang], pollList(h, time.Minute))
+				assert.LessOrEqual(t, time.Since(start), pollInterval+slowRead)
+				time.Sleep(2 * readTimeout)
+				assert.NotEmpty(t, pollList(h, pollInterval))
+				for _, g := range listed(t, h) {
+					assert.Equal(t, 1, g.Owned, "%s must keep its figures", g.Name)
+				}
+
+				src.edit(func() { src.hang, src.err = false, nil })
+				time.Sleep(2 * readTimeout)
+				assert.Empty(t, pollList(h, pollInterval))
+			})
+		}
+	}
+}
+
+func TestUnreadableGroupsMarkOnlyTheirRows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		src, failing, hanging := newManyGroups(0), newFakeSource(1, 1, 1), newFakeSource(1, 1, 1)
+		src.add("failing", failing)
+		src.add("hanging", hanging)
+		src.add("well", newFakeSource(1, 1, 2))
+		h := newHandler(src)
+		require.Empty(t, pollList(h, pollInterval))
+		before := time.Now().UnixMilli()
+
+		failing.edit(func() { failing.err = errors.New("marshal: no leader") })
+		hanging.edit(func() { hanging.hang = true })
+		assert.Empty(t, pollList(h, 30*time.Second))
+		groups := listed(t, h)
+		for i, failure := range []string{"no leader", errSlow.Error(), ""} {
+			assert.Equal(t, failure, groups[i].Failure)
+			assert.Equal(t, failure != "", groups[i].Time == before, groups[i].Name)
+			assert.Equal(t, 1, groups[i].Members, groups[i].Name)
+		}
+		time.Sleep(readTimeout) // for the read that hangs
+	})
+}
+
+func TestGroupListChecksKafkaWithItsSmallestGroup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		src, large, small := newManyGroups(0), newFakeSource(1, 1, 100), newFakeSource(1, 1, 1)
+		src.add("large", large)
+		src.add("small", small)
+		require.Empty(t, pollList(newHandler(src), time.Minute))
+		time.Sleep(time.Hour)
+		assert.EqualValues(t, time.Minute/summariesInterval, large.reads)
+		assert.EqualValues(t, time.Minute/pollInterval, small.reads)
+	})
 }

@@ -1,14 +1,18 @@
 package statuspage
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"net"
 	"strings"
 	"time"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/consume/reader"
 	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 )
 
@@ -20,6 +24,7 @@ const (
 
 // lettersView is a count of a group's waiting dead letters. It has no errors, which can quote messages.
 type lettersView struct {
+	Time      int64  `json:"time"` // of the count
 	HasTopic  bool   `json:"hasTopic"`
 	Count     int    `json:"count"`
 	AtLeast   bool   `json:"atLeast"`
@@ -28,7 +33,7 @@ type lettersView struct {
 	Partition string `json:"partition"`
 	Offset    int64  `json:"offset,string"`
 	Command   string `json:"command"`
-	Failure   string `json:"failure,omitempty"` // why the count is incomplete
+	Failure   string `json:"failure,omitempty"` // why the count is incomplete, or why there is no newer one
 }
 
 // letterCounter limits how much of the time a dead-letter topic is being read.
@@ -39,19 +44,37 @@ type letterCounter struct {
 
 func (c *letterCounter) read(ctx context.Context, src source, group string) lettersView {
 	if start := time.Now(); !start.Before(c.due) {
-		c.last = countLetters(ctx, src, group)
-		if c.due = time.Now().Add(lettersRest * time.Since(start)); c.last.AtLeast {
-			c.due = time.Now().Add(lettersRetry)
-		}
+		v := countLetters(ctx, src, group)
+		c.record(v, time.Since(start))
 	}
 	return c.last
 }
 
+// record keeps a count, unless it is incomplete and says less than the last one.
+func (c *letterCounter) record(v lettersView, took time.Duration) {
+	now, last := time.Now(), c.last
+	v.Time = now.UnixMilli()
+	switch informative := last.HasTopic && (last.Count > 0 || !last.AtLeast); {
+	case !v.AtLeast:
+		c.last, c.due = v, now.Add(lettersRest*took)
+	case informative && (v.Count == 0 || !last.AtLeast && v.Count <= last.Count):
+		c.last.Failure = cmp.Or(v.Failure, "it ran out of time")
+		// The rest grows with the duration of the failure, so the count returns soon after a short outage.
+		c.due = now.Add(min(now.Sub(time.UnixMilli(last.Time)), lettersRetry))
+	default:
+		c.last, c.due = v, now.Add(lettersRetry)
+	}
+}
+
 // countLetters reports a failure in the view, because the rest of the page does not depend on the count.
 func countLetters(ctx context.Context, src source, group string) lettersView {
+	var failure error // Count drops it if the time is up
+	fetched := false
+	ctx = reader.OnProgress(ctx, func() { fetched = true })
 	tally, err := deadletters.Count(ctx, func(ctx context.Context, tally *deadletters.Tally) error {
 		for l, err := range src.DeadLetters(ctx, group, marshal.DeadLetterFilter{}) {
 			if err != nil {
+				failure = err
 				return err
 			}
 			tally.Add(l.Record.Timestamp, deadletter.Origin{Topic: l.Topic, Partition: l.Partition, Offset: l.Offset}, l.Replaying)
@@ -68,8 +91,25 @@ func countLetters(ctx context.Context, src source, group string) lettersView {
 	if tally.Count > 0 {
 		v.Oldest, v.Partition, v.Offset = tally.Oldest.UnixMilli(), partitionName(tally.Source.Topic, tally.Source.Partition), tally.Source.Offset
 	}
-	if err != nil {
-		v.Failure = strings.TrimPrefix(err.Error(), "marshal: ")
+	if failure != nil {
+		v.Failure = describeFailure(failure, fetched || tally.Count > 0)
 	}
 	return v
+}
+
+var withoutDeadline = strings.NewReplacer(context.DeadlineExceeded.Error()+" ", "", " ("+context.DeadlineExceeded.Error()+")", "")
+
+// describeFailure says what has ended a count, or nothing if there was merely too much to read. Admin
+// retries until the time is up, and then reports both that and the error that it has retried.
+func describeFailure(err error, fetched bool) string {
+	text := withoutDeadline.Replace(errorText(err))
+	// The deadline closes a connection on which a request is waiting.
+	interrupted := strings.HasSuffix(text, context.DeadlineExceeded.Error()) || strings.HasSuffix(text, net.ErrClosed.Error())
+	switch {
+	case !interrupted:
+		return text
+	case fetched:
+		return ""
+	}
+	return fmt.Sprintf("Kafka did not respond within %v", deadletters.TallyLimit)
 }

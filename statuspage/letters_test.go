@@ -3,35 +3,34 @@ package statuspage
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
+	"github.com/kafka-marshal/marshal/testutil"
 )
 
 const lettersURL = "/?data=letters&group=billing"
-
-func newDeadLetter(offset int64, written time.Time) *marshal.DeadLetter {
-	return &marshal.DeadLetter{Record: sarama.ConsumerMessage{Timestamp: written}, Topic: "pay", Partition: 1, Offset: offset, Error: "card 4242"}
-}
 
 func TestDeadLetterCountIsTimeLimitedAndBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		src, start := newFakeSource(1, 1, 1), time.Now()
 		h := newHandler(src, "billing")
-		assert.Zero(t, getView[lettersView](t, h, lettersURL), "there is no dead-letter topic")
+		assert.False(t, getView[lettersView](t, h, lettersURL).HasTopic, "there is no dead-letter topic")
 
 		src.letters = []*marshal.DeadLetter{newDeadLetter(9, start), newDeadLetter(3, start.Add(-time.Hour))}
 		src.lettersErr = context.DeadlineExceeded
 		time.Sleep(lettersInterval)
 		want := lettersView{
 			HasTopic: true, Count: 2, AtLeast: true, Oldest: start.Add(-time.Hour).UnixMilli(), Partition: "pay/1", Offset: 3,
-			Command: "marshal deadletters -group billing",
+			Time: start.Add(lettersInterval + deadletters.TallyLimit).UnixMilli(), Command: "marshal deadletters -group billing",
 		}
 		assert.Equal(t, want, getView[lettersView](t, h, lettersURL))
 		assert.Equal(t, lettersInterval+deadletters.TallyLimit, time.Since(start))
@@ -50,4 +49,30 @@ func TestDeadLetterCountIsTimeLimitedAndBacksOff(t *testing.T) {
 		time.Sleep(lettersInterval)
 		assert.False(t, getView[lettersView](t, h, lettersURL).AtLeast)
 	})
+}
+
+func TestLastDeadLetterCountOutlastsAnOutage(t *testing.T) {
+	for cause, do := range map[string]testutil.Effect{"EOF": testutil.Cut, "Kafka did not respond within 2s": testutil.Freeze} {
+		memnet.SimulateSubtest(t, cause, func(t *testing.T) {
+			broker := startBroker(t, 5)
+			startWorker(t, broker, "w1", "billing", returning(marshal.Permanent(errHandler)))
+			h := New(dialAdmin(t, broker))
+			countAfter := func(d time.Duration) lettersView {
+				time.Sleep(d)
+				return getView[lettersView](t, h, lettersURL)
+			}
+			want := countAfter(5 * time.Second)
+			require.Equal(t, 20, want.Count)
+
+			fault := broker.Faults().Add(testutil.Fault{Do: do})
+			kept := countAfter(lettersInterval)
+			assert.True(t, strings.HasSuffix(kept.Failure, cause), kept.Failure)
+			assert.NotContains(t, kept.Failure, "deadline")
+			want.Failure = kept.Failure
+			assert.Equal(t, want, kept)
+
+			fault.Remove()
+			assert.Empty(t, countAfter(lettersInterval+deadletters.TallyLimit+time.Millisecond).Failure)
+		})
+	}
 }

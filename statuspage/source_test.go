@@ -1,12 +1,15 @@
 package statuspage
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/IBM/sarama"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
@@ -103,4 +106,61 @@ func (f *fakeSource) DeadLetters(ctx context.Context, _ string, _ marshal.DeadLe
 			yield(nil, err)
 		}
 	}
+}
+
+// manyGroups is a source with healthy groups named g0, g1 and so on. A group that is not in letters has
+// no dead-letter topic.
+type manyGroups struct {
+	*fakeSource
+	names   []string
+	states  map[string]*fakeSource // the groups that differ from the embedded one
+	letters map[string]fakeDeadLetters
+	counts  map[string]int // the number of DeadLetters calls for each group
+}
+
+type fakeDeadLetters struct {
+	waiting int
+	err     error // returned after the dead letters; context.DeadlineExceeded makes the call hang
+}
+
+func newManyGroups(n int) *manyGroups {
+	m := &manyGroups{
+		fakeSource: newFakeSource(1, 1, 1), states: map[string]*fakeSource{},
+		letters: map[string]fakeDeadLetters{}, counts: map[string]int{},
+	}
+	for i := range n {
+		m.names = append(m.names, fmt.Sprint("g", i))
+	}
+	return m
+}
+
+// add adds a group with a state of its own.
+func (m *manyGroups) add(name string, state *fakeSource) {
+	m.names, m.states[name] = append(m.names, name), state
+}
+
+func (m *manyGroups) Groups(context.Context) (marshal.GroupList, error) {
+	return marshal.GroupList{Names: m.names}, nil
+}
+
+func (m *manyGroups) State(ctx context.Context, group string) (marshal.GroupState, error) {
+	return cmp.Or(m.states[group], m.fakeSource).State(ctx, "billing")
+}
+
+func (m *manyGroups) DeadLetters(ctx context.Context, group string, filter marshal.DeadLetterFilter) iter.Seq2[*marshal.DeadLetter, error] {
+	one := &fakeSource{lettersErr: deadletters.ErrNoTopic}
+	m.edit(func() {
+		m.counts[group]++
+		if c, ok := m.letters[group]; ok {
+			one.lettersErr = c.err
+			for offset := range int64(c.waiting) {
+				one.letters = append(one.letters, newDeadLetter(offset, time.Now()))
+			}
+		}
+	})
+	return one.DeadLetters(ctx, group, filter)
+}
+
+func newDeadLetter(offset int64, written time.Time) *marshal.DeadLetter {
+	return &marshal.DeadLetter{Record: sarama.ConsumerMessage{Timestamp: written}, Topic: "pay", Partition: 1, Offset: offset, Error: "card 4242"}
 }

@@ -7,6 +7,7 @@ package statuspage
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"iter"
@@ -46,27 +47,25 @@ type source interface {
 }
 
 type handler struct {
-	source        source
-	allowed       []string // empty allows every group
-	groups        feed[groupsView]
-	summaries     feed[summariesView]
-	listedLetters listedLetters // only the read of summaries uses it
+	source    source
+	allowed   []string // empty allows every group
+	groups    *feed
+	summaries *feed // separate, so that a group that is slow to read does not delay the list of names
+	list      *groupList
 
 	mu      sync.Mutex
 	watched []*watchedGroup // least recently viewed first
 }
 
 type watchedGroup struct {
-	name    string
-	state   feed[stateView]
-	history feed[historyView]
-	letters feed[lettersView]
+	name                    string
+	state, history, letters *feed
 }
 
 func newHandler(src source, groups ...string) *handler {
-	h := &handler{source: src, allowed: slices.Compact(slices.Sorted(slices.Values(groups)))}
-	h.groups = feed[groupsView]{interval: groupsInterval, read: h.listGroups}
-	h.summaries = feed[summariesView]{interval: summariesInterval, read: h.summarizeGroups}
+	h := &handler{source: src, allowed: slices.Compact(slices.Sorted(slices.Values(groups))), list: newGroupList(src)}
+	h.groups = newFeed(groupsInterval, h.listGroups)
+	h.summaries = newFeed(sampleInterval, h.summarizeGroups)
 	return h
 }
 
@@ -130,31 +129,36 @@ func (h *handler) watch(name string) *watchedGroup {
 	var timeline timeline
 	var letters letterCounter
 	g := &watchedGroup{name: name}
-	g.state = feed[stateView]{interval: sampleInterval, read: func(ctx context.Context) (stateView, error) {
-		state, err := h.source.State(ctx, name)
+	g.state = newFeed(sampleInterval, func(ctx context.Context) (stateView, error) {
+		state, err := readState(ctx, h.source, name)
 		if err != nil {
 			return stateView{}, err
 		}
-		if state.Unreadable != "" {
-			return stateView{}, errors.New(state.Unreadable)
-		}
 		return newStateView(&state, &trend), nil
-	}}
-	g.history = feed[historyView]{interval: sampleInterval, read: func(ctx context.Context) (historyView, error) {
+	})
+	g.history = newFeed(sampleInterval, func(ctx context.Context) (historyView, error) {
 		return timeline.read(ctx, h.source, name)
-	}}
-	g.letters = feed[lettersView]{interval: lettersInterval, read: func(ctx context.Context) (lettersView, error) {
+	})
+	g.letters = newFeed(lettersInterval, func(ctx context.Context) (lettersView, error) {
 		return letters.read(ctx, h.source, name), nil
-	}}
+	})
 	h.watched = append(h.watched, g)
 	return g
+}
+
+func readState(ctx context.Context, src source, group string) (marshal.GroupState, error) {
+	state, err := src.State(ctx, group)
+	if err == nil && state.Unreadable != "" {
+		err = errors.New(state.Unreadable)
+	}
+	return state, err
 }
 
 // evict forgets a group that is not being read, and reports whether there was one. Groups without
 // data go first, so that misspelled names do not erase a real group's charts.
 func (h *handler) evict() bool {
 	idle := func(g *watchedGroup) bool { return !g.state.busy() && !g.history.busy() && !g.letters.busy() }
-	i := slices.IndexFunc(h.watched, func(g *watchedGroup) bool { return idle(g) && g.state.latest().json == nil })
+	i := slices.IndexFunc(h.watched, func(g *watchedGroup) bool { return idle(g) && g.state.latest().time.IsZero() })
 	if i < 0 {
 		i = slices.IndexFunc(h.watched, idle)
 	}
@@ -176,4 +180,20 @@ func (h *handler) listGroups(ctx context.Context) (view groupsView, err error) {
 		list, err = h.source.Groups(ctx)
 	}
 	return groupsView{Time: time.Now().UnixMilli(), Names: append([]string{}, list.Names...), Since: list.Since}, err
+}
+
+// summarizeGroups does not wait for newer names, because one unreadable shard fails the search for them.
+func (h *handler) summarizeGroups(ctx context.Context) (listView, error) {
+	s := h.groups.get(ctx, 0)
+	if s.time.IsZero() {
+		s = h.groups.get(ctx, slowRead)
+	}
+	if s.time.IsZero() {
+		return listView{}, s.err
+	}
+	var groups groupsView
+	if err := json.Unmarshal(s.value.json, &groups); err != nil {
+		return listView{}, err
+	}
+	return h.list.read(ctx, groups.Names)
 }

@@ -19,6 +19,7 @@ import (
 
 const (
 	stateURL   = "/?data=state&group=billing"
+	listURL    = "/?data=summaries"
 	historyURL = "/?data=history&group=billing"
 )
 

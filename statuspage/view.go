@@ -7,18 +7,19 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/admin/control"
 )
 
 // stateView is what the page shows of a group. Times are in Unix milliseconds. Offsets are encoded
 // as strings, because JavaScript rounds numbers above 2^53.
 type stateView struct {
-	Time       int64                `json:"time"`
-	Problems   []problemView        `json:"problems"`
-	Members    []memberView         `json:"members"`
-	Partitions []partitionView      `json:"partitions"`
-	Series     []point              `json:"series"`
-	Pauses     []marshal.PauseState `json:"pauses,omitempty"`
-	Drains     []marshal.DrainState `json:"drains,omitempty"`
+	Time       int64           `json:"time"`
+	Problems   []problemView   `json:"problems"`
+	Members    []memberView    `json:"members"`
+	Partitions []partitionView `json:"partitions"`
+	Series     []point         `json:"series"`
+	Running    int             `json:"running"` // workers
+	Holds      []string        `json:"holds,omitempty"`
 	backlog
 }
 
@@ -93,11 +94,15 @@ type partitionView struct {
 	Token  int64  `json:"token,string,omitempty"`
 	Why    string `json:"why,omitempty"`
 	Paused bool   `json:"paused,omitempty"`
+	// Problems are indexes into those of the state, in order.
+	Problems []int `json:"problems,omitempty"`
 	// Load is its claim's share of the group's load, from 0 to 1.
 	Load        float64       `json:"load,omitempty"`
 	HandlerTime time.Duration `json:"handlerTime,omitempty"`
 
-	instance string
+	instance    string
+	condition   marshal.ConditionKind // the first that its owner has published, if any
+	topicPaused bool
 }
 
 func partitionName(topic string, partition int32) string {
@@ -112,19 +117,22 @@ func newStateView(s *marshal.GroupState, trend *trend) stateView {
 	load := totalLoad(s.Keys)
 	partitions := partitionViews(s, load)
 	trend.record(s.Time, partitions)
+	problems := shownProblems(s, partitions)
+	markPartitions(partitions, problems, s.Instances)
 	return stateView{
-		Time: s.Time.UnixMilli(), Problems: problemViews(groupProblems(s)), Members: memberViews(s.Instances, partitions, load),
-		Partitions: partitions, Series: trend.series, Pauses: shownPauses(s), Drains: s.Drains, backlog: totalBacklog(partitions),
+		Time: s.Time.UnixMilli(), Problems: problemViews(problems), Members: memberViews(workers(s), partitions, load),
+		Partitions: partitions, Series: trend.series, Running: running(s), Holds: holds(s), backlog: totalBacklog(partitions),
 	}
 }
 
-// shownPauses leaves out the pauses of topics that the group has dropped, which hold nothing back.
-func shownPauses(s *marshal.GroupState) []marshal.PauseState {
-	dropped := map[string]bool{}
-	for _, k := range s.Keys {
-		dropped[k.Topic] = k.Dropped
-	}
-	return slices.DeleteFunc(slices.Clone(s.Pauses), func(p marshal.PauseState) bool { return dropped[p.Topic] })
+// workers returns the members without the operators' commands, which join the group while they run.
+func workers(s *marshal.GroupState) []marshal.InstanceState {
+	return slices.DeleteFunc(slices.Clone(s.Instances), func(in marshal.InstanceState) bool { return control.IsCommand(in.Client) })
+}
+
+// running counts the workers that have a lease.
+func running(s *marshal.GroupState) int {
+	return len(slices.DeleteFunc(workers(s), func(in marshal.InstanceState) bool { return in.Parked || in.Overdue }))
 }
 
 func problemViews(problems []marshal.Problem) []problemView {
@@ -158,14 +166,11 @@ func partitionViews(s *marshal.GroupState, load groupLoad) []partitionView {
 				partitionID: partitionID{k.Topic, partition}, offsets: offsets{next, end}, figures: unknownFigures, backlog: b,
 				Whole: k.Partition < 0, Token: k.Token, Why: k.Why, Load: load.share(k.Rate, k.Busy), instance: k.Instance,
 			}
-			v.Paused = paused[v.partitionID] || paused[partitionID{k.Topic, -1}] && !resumed[v.partitionID] ||
-				slices.ContainsFunc(k.Conditions, func(c marshal.Condition) bool {
-					return c.Partition == partition && c.Kind == marshal.ConditionPaused
-				})
-			// The problem that it causes may be the group's, which names no partition.
 			if i := slices.IndexFunc(k.Conditions, func(c marshal.Condition) bool { return c.Partition == partition }); i >= 0 {
-				v.Why = cmp.Or(v.Why, k.Conditions[i].String())
+				v.condition, v.Why = k.Conditions[i].Kind, cmp.Or(v.Why, k.Conditions[i].String())
 			}
+			v.topicPaused = paused[partitionID{k.Topic, -1}] && !resumed[v.partitionID]
+			v.Paused = paused[v.partitionID] || v.topicPaused || v.condition == marshal.ConditionPaused
 			if k.Instance != "" { // otherwise Client is a former owner
 				v.Owner = k.Client
 			}

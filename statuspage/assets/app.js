@@ -1,45 +1,49 @@
 // Connects the feeds to the views.
 
 import { chartsView } from "./charts.js";
-import { choices, onChoice } from "./choices.js";
+import { choices, choose, onChoice, saved } from "./choices.js";
 import { patch } from "./dom.js";
-import { Feed } from "./feed.js";
+import { Feed, pollNow } from "./feed.js";
 import { groupsView } from "./groups.js";
 import { headerView } from "./header.js";
-import { lettersView } from "./letters.js";
+import { lettersView, noLettersWait } from "./letters.js";
 import { mapView } from "./map.js";
 import { membersView } from "./members.js";
 import { prepareHistory, prepareState } from "./model.js";
 import { problemsView, totalsView } from "./summary.js";
 import { timelineView } from "./timeline.js";
-import { note } from "./widgets.js";
+import { note, select } from "./widgets.js";
 
 const main = document.querySelector("main");
 const query = new URLSearchParams(location.search);
 const active = () => !document.hidden && !choices.frozen;
-const groups = new Feed({ data: "groups" }, 120_000);
-const summaries = new Feed({ data: "summaries" }, 120_000);
+const groups = new Feed({ data: "groups" });
+const summaries = new Feed({ data: "summaries" });
 let group = query.get("group");
 let state;
 let history;
 let letters;
-let summarizing = false;
+let wasActive = active();
 
 function watchGroup() {
-  state = new Feed({ data: "state", group }, 9000, prepareState);
-  history = new Feed({ data: "history", group }, 15_000, prepareHistory);
-  letters = new Feed({ data: "letters", group }, 60_000);
-  state.run(active, render);
+  state = new Feed({ data: "state", group }, prepareState);
+  history = new Feed({ data: "history", group }, prepareHistory);
+  letters = new Feed({ data: "letters", group });
+  state.run(active, () => {
+    if (state.data) letters.run(active, render); // a missing group is expensive to look for
+    render();
+  });
   history.run(active, render);
-  letters.run(() => active() && state.data !== null, render); // a missing group is expensive to look for
 }
 
 function groupsChanged() {
   if (groups.data?.names.length === 1 && !query.has("groups")) {
     group = groups.data.names[0];
+    const url = new URL(location.href); // a copy must lead here even if more groups appear
+    url.searchParams.set("group", group);
+    window.history.replaceState(window.history.state, "", url);
     watchGroup();
-  } else if (groups.data && !summarizing) {
-    summarizing = true;
+  } else if (groups.data) {
     summaries.run(() => active() && !group, render);
   }
   render();
@@ -48,10 +52,10 @@ function groupsChanged() {
 function content() {
   const { data, error } = state ?? groups;
   if (!data) return [!error && note("Reading the coordination topic…")];
-  if (!group) return [groupsView(data, summaries.data)];
+  if (!group) return [groupsView(groups, summaries)];
   return [
-    problemsView(data),
-    lettersView(letters.data, data.time),
+    problemsView(data, noLettersWait(letters.data, state.now)),
+    lettersView(letters.data, state.now),
     totalsView(data),
     membersView(data),
     mapView(data, history.data),
@@ -60,12 +64,20 @@ function content() {
   ];
 }
 
+// The feed that says how fresh the page is.
+const mainFeed = () => state ?? (groups.data ? summaries : groups);
+
+function titlePrefix(feed) {
+  if (choices.frozen) return "(frozen) ";
+  if (feed.stale || (feed.old && document.hidden)) return feed.data ? "(stale) " : "(no data) ";
+  return feed.data?.trouble?.length > 0 ? `(${feed.data.trouble.length}) ` : "";
+}
+
 function renderHeader() {
-  const feed = state ?? groups;
-  const problems = state?.data?.trouble.length;
-  const prefix = feed.stale ? "(stale) " : problems ? `(${problems}) ` : "";
-  document.title = `${prefix}${group || "Groups"} · Marshal`;
+  const feed = mainFeed();
+  document.title = `${titlePrefix(feed)}${group || "Groups"} · Marshal`;
   main.classList.toggle("stale", feed.stale && !choices.frozen);
+  main.classList.toggle("old", feed.stale || feed.old);
   patch(document.getElementById("top"), headerView(group, feed));
 }
 
@@ -80,9 +92,30 @@ function render() {
   }
 }
 
+// Polls at once if the viewer has returned to the tab or to the live view.
+function resume() {
+  if (active() && !wasActive) pollNow();
+  wasActive = active();
+  render();
+}
+
+// The browser does not reload the page for a link that differs only in its fragment.
+function followLink() {
+  choose(saved());
+  if (choices.selected) select(choices.selected);
+}
+
+// Keeps the ages on the page current. A group's page is costly to draw, and each new sample draws it anyway.
+function tick() {
+  if (active() && (!state || state.stale)) render();
+  else renderHeader();
+}
+
 if (group) watchGroup();
 else groups.run(() => active() && !group, groupsChanged);
-onChoice(render);
+onChoice(resume);
+document.addEventListener("visibilitychange", resume);
+addEventListener("hashchange", followLink);
 addEventListener("resize", render);
 render();
-setInterval(renderHeader, 1000);
+setInterval(tick, 1000);

@@ -18,6 +18,12 @@ const SHAPES = {
 
 export const cellID = (p) => `cell-${p.index}`;
 
+// Scrolls only if the cell is off the screen or, on a phone, would be behind its details.
+export function selectCell(p) {
+  choose({ selected: p?.name ?? "", selectedUnder: choices.filter });
+  if (p) document.getElementById(cellID(p))?.scrollIntoView({ block: "nearest" });
+}
+
 const figure = (p) => (choices.mode === "load" ? `load ${percent(p.load)}` : `lag ${short(p.lag)}`);
 const describe = (p) => [p.name, p.owner ?? "no owner", figure(p), ...p.problems.map(({ text }) => text)].join(", ");
 
@@ -38,7 +44,7 @@ export function labelledCells(partitions, selected, scale) {
     const attributes = {
       key: p.partition, id: cellID(p), role: "option", "aria-selected": p === selected, title: describe(p),
       class: `cell ${fillOf(p, scale)} ${mark && "marked"} ${mark}`, style: p.owner && colourOf(p.owner),
-      onclick: () => choose({ selected: p.name }),
+      onclick: () => selectCell(p),
     };
     return h("div", attributes,
       h("b", {}, p.partition < 0 ? "all" : p.partition),
@@ -64,7 +70,7 @@ export function denseCells(partitions, selected, scale, size, maxColumns) {
   };
   const attributes = {
     class: "dense", role: "none", viewBox: `0 0 ${10 * columns} ${10 * rows}`, width: size * columns, "data-columns": columns,
-    onclick: (event) => choose({ selected: under(event)?.name ?? "" }),
+    onclick: (event) => selectCell(under(event)),
     onpointermove: (event) => {
       event.currentTarget.parentNode.title = under(event) ? describe(under(event)) : "";
     },

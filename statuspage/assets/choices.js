@@ -1,12 +1,18 @@
-// What the viewer has chosen. The URL's fragment holds the choices that are worth sharing.
+// What the viewer has chosen. The URL's fragment holds the choices that are worth sharing, and the
+// browser's history holds the sorts and pages, so that Back restores them.
 
 const SHARED = { filter: "", selected: "", mode: "" };
-const fragment = new URLSearchParams(location.hash.slice(1));
 let listener;
 let saving;
 
-export const choices = { frozen: false, span: 3600_000, kind: "", pages: {}, sorts: {} };
-for (const name in SHARED) choices[name] = fragment.get(name) ?? SHARED[name];
+// selectedUnder is the filter at the time of the selection. That filter does not hide the details.
+export const choices = { frozen: false, span: 3600_000, kind: "", pages: {}, sorts: {}, selectedUnder: null, ...saved() };
+
+export function saved() {
+  const fragment = new URLSearchParams(location.hash.slice(1));
+  const shared = Object.keys(SHARED).map((name) => [name, fragment.get(name) ?? SHARED[name]]);
+  return { ...history.state, ...Object.fromEntries(shared) };
+}
 
 export function onChoice(callback) {
   listener = callback;
@@ -23,8 +29,10 @@ function save() {
   const changed = Object.keys(SHARED).filter((name) => choices[name] !== SHARED[name]);
   const url = new URL(location.href);
   url.hash = new URLSearchParams(changed.map((name) => [name, choices[name]]));
-  history.replaceState(null, "", url);
+  history.replaceState({ pages: choices.pages, sorts: choices.sorts }, "", url);
 }
+
+document.addEventListener("click", (event) => event.target.closest("a") && save()); // before the page is left
 
 // Reports whether any of the names contains the filter, or equals it if the filter is in quotes.
 export function matches(...names) {

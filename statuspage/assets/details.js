@@ -2,32 +2,32 @@
 
 import { choices, choose } from "./choices.js";
 import { h } from "./dom.js";
-import { age, clock, exact, offset, percent, rate, short } from "./format.js";
-import { problemLabel } from "./summary.js";
+import { age, clock, codeLabel, exact, offset, percent, rate, short } from "./format.js";
 import { describeMove } from "./timeline.js";
 import { badge, clientButton, meter, note, partitionButton } from "./widgets.js";
 
 export function conditionOf(p) {
   const [problem] = p.problems;
-  if (problem) return badge(problem.severity, problemLabel(problem));
+  if (problem) return badge(problem.severity, codeLabel(problem.code));
   if (p.paused) return badge("info", "Paused");
   if (!p.owner) return badge("info", "No owner");
   return p.why ? badge("warning", "Waiting") : badge("ok", "OK");
 }
 
-export function detailsView(selected, state, history) {
-  return h("aside", { id: "details", "aria-label": "Partition details" },
-    selected ? partitionView(selected, history) : laggingView(state.partitions));
+// partitions are those that match the filter. missing says that the group lacks the chosen partition.
+export function detailsView(selected, partitions, history, missing) {
+  return h("aside", { id: "details", class: selected && "selected", "aria-label": "Partition details" },
+    selected ? partitionView(selected, history) : laggingView(partitions, missing));
 }
 
 const fact = (name, value, key = name) => h("div", { key }, h("dt", {}, name), h("dd", {}, value));
 
-function laggingView(partitions) {
+function laggingView(partitions, missing) {
   const worst = partitions.filter((p) => p.lag > 0).sort((a, b) => b.lag - a.lag).slice(0, 5);
   return [
     h("h3", {}, "Highest lag"),
     h("dl", {}, worst.map((p) => fact(partitionButton(p.name), meter(exact(p.lag), p.lag / worst[0].lag), p.name))),
-    note(choices.selected ? `The group no longer has ${choices.selected}.` : "Select a partition for its offsets and moves."),
+    note(missing ? `The group no longer has ${choices.selected}.` : "Select a partition for its offsets and moves."),
   ];
 }
 
@@ -36,7 +36,8 @@ function partitionView(p, history) {
   return [
     h("h3", {}, p.name, conditionOf(p), h("button", { class: "link", onclick: () => choose({ selected: "" }) }, "Close")),
     h("div", {},
-      p.problems.length > 0 ? p.problems.map((problem) => h("p", {}, problem.text)) : p.why && h("p", {}, p.why)),
+      p.why && !p.problems.some((problem) => problem.partition) && h("p", {}, p.why),
+      p.problems.map((problem) => h("p", {}, problem.text))),
     h("dl", {},
       fact(p.whole ? "Owner of the topic" : "Owner", clientButton(p.owner)),
       fact("Committed offset", offset(p.next)),

@@ -2,15 +2,21 @@
 
 const POLL_INTERVAL = 2000;
 const REQUEST_TIMEOUT = 15000;
+const SLOW_RESPONSE = 7000; // the server responds sooner even if Kafka does not
+const MAX_AGE = 9000;
 
-// Resolves after the interval, or as soon as the viewer returns to the tab.
+const polls = new EventTarget();
+
+export const pollNow = () => polls.dispatchEvent(new Event("due"));
+
+// Resolves after the interval, or when pollNow is called.
 function nextPoll() {
   return new Promise((resolve) => {
     const wake = () => {
-      document.removeEventListener("visibilitychange", wake);
+      polls.removeEventListener("due", wake);
       resolve();
     };
-    document.addEventListener("visibilitychange", wake);
+    polls.addEventListener("due", wake);
     setTimeout(wake, POLL_INTERVAL);
   });
 }
@@ -20,14 +26,14 @@ export class Feed {
   error = ""; // why the last poll brought nothing new
   sampledAt = 0; // by this browser's clock, so that clock skew does not matter
   #url;
-  #staleAfter;
   #prepare;
   #text = "";
+  #running = false;
+  #askedAt = Infinity; // when the pending request was sent
 
-  constructor(query, staleAfter, prepare = (data) => data) {
+  constructor(query, prepare = (data) => data) {
     // Not relative, because fetch refuses a URL that inherits a user name and password.
     this.#url = `${location.origin}${location.pathname}?${new URLSearchParams(query)}`;
-    this.#staleAfter = staleAfter;
     this.#prepare = prepare;
   }
 
@@ -35,12 +41,25 @@ export class Feed {
     return Date.now() - this.sampledAt;
   }
 
-  get stale() {
-    return this.error !== "" || (this.data !== null && this.age > this.#staleAfter);
+  // The present time by the server's clock.
+  get now() {
+    return this.data.time + this.age;
   }
 
-  // Polls whenever active() is true, and calls changed() if the data or the error is new.
+  // Data also grows old without a fault, while the view is frozen or hidden.
+  get old() {
+    return this.data !== null && this.age > MAX_AGE;
+  }
+
+  get stale() {
+    return this.error !== "" || Date.now() - this.#askedAt > SLOW_RESPONSE;
+  }
+
+  // Polls whenever active() is true, and calls changed() if the data or the error is new. Further
+  // calls do nothing.
   async run(active, changed) {
+    if (this.#running) return;
+    this.#running = true;
     for (;;) {
       const { data, error } = this;
       if (active()) await this.#poll();
@@ -50,11 +69,13 @@ export class Feed {
   }
 
   async #poll() {
+    this.#askedAt = Date.now();
     try {
       this.error = await this.#read(await fetch(this.#url, { signal: AbortSignal.timeout(REQUEST_TIMEOUT) }));
     } catch {
       this.error = "The status server cannot be reached.";
     }
+    this.#askedAt = Infinity;
   }
 
   // Takes the data from a response and returns its error, if any.

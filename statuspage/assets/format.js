@@ -16,6 +16,7 @@ export const rate = (n) => (n >= 0 ? `${short(n)}/s` : UNKNOWN);
 export const count = (n, noun) => `${exact(n)} ${noun}${n === 1 ? "" : "s"}`;
 export const clock = (ms) => timeOfDay.format(ms);
 export const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+export const codeLabel = (code) => sentence(code.replace(/[-_]/g, " "));
 
 // Has no separators, so that it can be pasted into a command.
 export const offset = (n) => (n >= 0 ? n : UNKNOWN);

@@ -3,7 +3,8 @@
 import { choices, choose } from "./choices.js";
 import { h } from "./dom.js";
 import { clock, duration } from "./format.js";
-import { badge } from "./widgets.js";
+import { filteredPartitions } from "./map.js";
+import { badge, select } from "./widgets.js";
 
 export function headerView(group, feed) {
   const hint = group ? "Filter by member, topic or partition" : "Filter groups";
@@ -18,6 +19,9 @@ export function headerView(group, feed) {
         id: "filter", type: "search", placeholder: hint, "aria-label": hint, "aria-keyshortcuts": "/",
         value: choices.filter,
         oninput: (event) => choose({ filter: event.target.value, pages: {} }),
+        onkeydown: (event) => {
+          if (event.key === "Enter" && !event.isComposing) openFirstMatch(feed.data);
+        },
       }),
       h("span", { id: "freshness" }, freshness(feed)),
       h("button", { id: "freeze", class: "outlined", onclick: () => choose({ frozen: !choices.frozen }) },
@@ -33,7 +37,15 @@ function freshness(feed) {
   if (!feed.data) return badge("info", feed.error ? "Retrying" : "Loading");
   if (choices.frozen) return badge("info", `Frozen, ${duration(feed.age)} old`);
   if (feed.stale) return badge("error", `Stale, ${duration(feed.age)} old`);
+  if (feed.old) return badge("info", `Updating, ${duration(feed.age)} old`);
   return badge("ok", "Live");
+}
+
+function openFirstMatch(data) {
+  if (choices.filter.trim() === "") return;
+  const partition = data?.partitions && filteredPartitions(data)[0];
+  if (partition) select(partition.name);
+  else document.querySelector("#groups td a")?.click();
 }
 
 document.addEventListener("keydown", (event) => {

@@ -2,21 +2,31 @@
 
 import { h } from "./dom.js";
 import { count, duration, exact, offset } from "./format.js";
-import { note, section } from "./widgets.js";
+import { badge, note, section } from "./widgets.js";
 
-// Returns nothing for a group without a dead-letter topic. now is the server's time.
+const MAX_AGE = 60_000; // the server may rest for half of this between counts
+
+// In this file, now is the server's time.
+export const isCurrent = (letters, now) => !letters.failure && (!letters.hasTopic || now - letters.time <= MAX_AGE);
+
+export const noLettersWait = (letters, now) => letters?.count === 0 && !letters.atLeast && isCurrent(letters, now);
+
+export const isCounted = ({ count: waiting, atLeast }) => waiting > 0 || !atLeast;
+
+// Returns nothing for a group without a dead-letter topic.
 export function lettersView(letters, now) {
   if (!letters?.hasTopic) return null;
   const { count: waiting, atLeast, replaying, failure } = letters;
-  return section("letters", title(letters), null,
+  return section("letters", title(letters),
+    isCounted(letters) && !isCurrent(letters, now) && badge("warning", `Counted ${duration(now - letters.time)} ago`),
+    failure && note(`The latest count failed: ${failure}`),
     waiting > 0 && h("p", {},
       `The oldest${atLeast ? " found" : ""} is ${letters.partition} offset ${offset(letters.offset)}, `,
       `written ${duration(now - letters.oldest)} ago.`,
       replaying > 0 && ` A replay is under way for ${exact(replaying)}.`),
-    failure && note(`The count failed: ${failure}`),
     waiting > 0 && note("See their errors, then replay them after a fix, or discard them:"),
-    waiting === 0 && atLeast && !failure && note("None was found before the count ran out of time. To count them all:"),
-    (waiting > 0 || (atLeast && !failure)) && h("code", {}, letters.command));
+    waiting === 0 && atLeast && note(!failure && "None was found before the count ran out of time. ", "To count them all:"),
+    (waiting > 0 || atLeast) && h("code", {}, letters.command));
 }
 
 function title({ count: waiting, atLeast }) {

@@ -1,7 +1,7 @@
 // The partition map. It is one tab stop, and the arrow keys move within it.
 
-import { cellID, columnsAround, denseCells, labelledCells, swatch } from "./cells.js";
-import { choices, choose, matches } from "./choices.js";
+import { cellID, columnsAround, denseCells, labelledCells, selectCell, swatch } from "./cells.js";
+import { choices, matches } from "./choices.js";
 import { conditionOf, detailsView } from "./details.js";
 import { h } from "./dom.js";
 import { count, exact, offset, percent, rate, short } from "./format.js";
@@ -13,21 +13,28 @@ const MAX_OWNER_COLOURS = 24; // with more members, the map starts out coloured 
 const TOPICS_PER_PAGE = 100;
 const LAG_STEPS = [10, 100, 1000, 10_000, 100_000];
 
+export function filteredPartitions({ members, partitions }) {
+  const onHost = new Set(members.filter((m) => matches(m.host)).map((m) => m.client));
+  return partitions.filter((p) => matches(p.name, p.topic, p.owner) || onHost.has(p.owner));
+}
+
+const isSelected = (p) => p.name === choices.selected || `${p.topic}/*` === choices.selected;
+
 export function mapView(state, history) {
   if (state.partitions.length === 0) {
     return section("partitions", "Partitions", null, note("No partitions. They appear when a member subscribes to a topic."));
   }
-  const onHost = new Set(state.members.filter((m) => matches(m.host)).map((m) => m.client));
-  const partitions = state.partitions.filter((p) => matches(p.name, p.topic, p.owner) || onHost.has(p.owner));
-  const selected = state.partitions.find((p) => p.name === choices.selected || `${p.topic}/*` === choices.selected);
+  const partitions = filteredPartitions(state);
+  const selected = (choices.filter === choices.selectedUnder ? state.partitions : partitions).find(isSelected);
   const modes = [["owner", "Owner"], ["lag", "Lag"], state.hasLoad && ["load", "Load"], ["table", "Table"]];
   const mode = choices.mode || (state.members.length > MAX_OWNER_COLOURS ? "lag" : "owner");
   let content = note("No partition matches the filter.");
   if (partitions.length > 0) {
     content = mode === "table" ? tableView(partitions, state.hasLoad) : gridView(partitions, selected, mode);
   }
+  const missing = choices.selected && !state.partitions.some(isSelected);
   return section("partitions", "Partitions", switcher("Show partitions by", "mode", modes.filter(Boolean), mode),
-    h("div", { class: "split" }, h("div", {}, content), detailsView(selected, state, history)));
+    h("div", { class: "split" }, h("div", {}, content), detailsView(selected, partitions, history, missing)));
 }
 
 function tableView(partitions, hasLoad) {
@@ -106,6 +113,5 @@ function navigate(event, shown) {
   if (!target) return;
   event.preventDefault();
   const next = Math.max(0, Math.min(shown.length - 1, target()));
-  choose({ selected: shown[next].name });
-  document.getElementById(cellID(shown[next])).scrollIntoView({ block: "nearest" });
+  selectCell(shown[next]);
 }

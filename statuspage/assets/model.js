@@ -29,12 +29,11 @@ export function prepareState(state) {
   if (hues.size > MAX_COLOURS) hues.clear();
   state.members.sort((a, b) => compareNames(a.client, b.client));
   state.members.forEach((member) => colourOf(member.client));
-  const problems = groupBy(state.problems, (problem) => problem.partition);
   state.partitions.forEach((p, index) => {
     p.index = index;
     p.name = partitionName(p);
     p.claim = p.whole ? `${p.topic}/*` : p.name;
-    p.problems = problems.get(p.name) ?? problems.get(p.claim) ?? [];
+    p.problems = (p.problems ?? []).map((i) => state.problems[i]);
   });
   state.hasLoad = state.members.some((member) => member.load > 0);
   state.trouble = state.problems.filter((problem) => problem.severity !== "info");

@@ -1,40 +1,17 @@
 // The group's problems and totals. The filter does not apply here, so it never hides a problem.
 
 import { h } from "./dom.js";
-import { age, count, duration, exact, partitionName, rate, sentence, short } from "./format.js";
+import { age, codeLabel, count, exact, rate, sentence, short } from "./format.js";
 import { groupBy } from "./model.js";
 import { badge, clientButton, note, paged, partitionButton, section } from "./widgets.js";
 
-export const problemLabel = (problem) => sentence(problem.code.replace(/[-_]/g, " "));
-
-export function problemsView(state) {
-  const { trouble, members } = state;
-  const kinds = groupBy(withRequests(state), (problem) => `${problem.severity} ${problem.code}`);
-  const title = trouble.length > 0 ? count(trouble.length, "problem") : members.length > 0 ? "No problems" : "The group is not running";
-  return section("problems", title, trouble.length === 0 && members.length > 0 && badge("ok", "Healthy"),
+// noLetters says that no dead letter waits. They block nothing, but green needs that too.
+export function problemsView({ problems, trouble, running, holds }, noLetters) {
+  const kinds = groupBy(problems, (problem) => `${problem.severity} ${problem.code}`);
+  const title = trouble.length > 0 ? count(trouble.length, "problem") : running > 0 ? "No problems" : "The group is not running";
+  const healthy = trouble.length === 0 && running > 0 && !holds;
+  return section("problems", title, healthy && badge(noLetters ? "ok" : "info", "Healthy"),
     [...kinds].map(([key, alike]) => kindView(key, alike)));
-}
-
-// Returns the problems with one entry for each pause and drain, however many partitions or members
-// it matches at present.
-function withRequests({ problems, pauses = [], drains = [], time }) {
-  const entry = (code, { by, reason, since, except }) => ({
-    code,
-    severity: "info",
-    text: [
-      `${code} by ${by} ${duration(time - Date.parse(since))} ago`,
-      reason && ` (${reason})`,
-      except && `, except partitions ${except.join(", ")}`,
-    ].join(""),
-  });
-  const isPause = (problem) => problem.code === "paused";
-  const commands = new Map(problems.filter(isPause).map((problem) => [problem.partition, problem.command]));
-  const reported = new Set(problems.filter((problem) => problem.code.startsWith("drain")).map((problem) => problem.client));
-  return [
-    ...problems.filter((problem) => !isPause(problem)),
-    ...pauses.map((pause) => ({ ...entry("paused", pause), partition: partitionName(pause), command: commands.get(partitionName(pause)) })),
-    ...drains.filter(({ client }) => !reported.has(client)).map((drain) => ({ ...entry("drained", drain), client: drain.client })),
-  ];
 }
 
 // The text follows the client's button, so it need not start with the client ID.
@@ -54,7 +31,7 @@ function kindView(key, problems) {
     problem.advice && problem.advice !== shown[i + 1]?.advice && note(sentence(problem.advice)),
     problem.command && problem.command !== shown[i + 1]?.command && h("code", {}, problem.command));
   return h("div", { key, class: `problem ${first.severity}` },
-    h("h3", {}, badge(first.severity, problemLabel(first))),
+    h("h3", {}, badge(first.severity, codeLabel(first.code))),
     h("div", {}, h("ul", {}, shown.map(row)), pager));
 }
 

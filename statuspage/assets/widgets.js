@@ -29,14 +29,13 @@ export function clientButton(client) {
   return h("button", { class: "client", style: colourOf(client), title: client, "aria-pressed": pressed, onclick }, client);
 }
 
-// A partition's name that opens its details.
-export function partitionButton(name) {
-  const onclick = () => {
-    choose({ selected: name });
-    document.getElementById("details")?.scrollIntoView({ block: "nearest" });
-  };
-  return h("button", { key: name, class: "link", onclick }, name);
+// Opens a partition's details, and scrolls to them.
+export function select(name) {
+  choose({ selected: name, selectedUnder: choices.filter });
+  document.getElementById("details")?.scrollIntoView({ block: "nearest" });
 }
+
+export const partitionButton = (name) => h("button", { key: name, class: "link", onclick: () => select(name) }, name);
 
 // Buttons that set choices[name]. Each option is a value and its label.
 export function switcher(label, name, options, current = choices[name]) {
@@ -66,7 +65,7 @@ export function paged(name, items, size, noun = name) {
 }
 
 // A paged table. A column has a title and a cell function. If it also has a number function, its
-// heading sorts the rows by that, largest first.
+// heading sorts the rows by that, largest first. Equal rows keep their order.
 export function table(name, rows, keyOf, allColumns, pageSize = 10) {
   const columns = allColumns.filter(Boolean);
   const sorted = columns.find((column) => column.title === choices.sorts[name]);

@@ -1,0 +1,79 @@
+//go:build browser
+
+package statuspage
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/kafka-marshal/marshal"
+)
+
+const detailsTitle = "$('#details h3').firstChild.data"
+
+func testLinkToOnlyGroup(t *testing.T, p *tab) {
+	p.open(serve(t, newHandler(newManyGroups(1))).URL + "#filter=topic-0")
+	p.await("#map", "worker-0")
+	link := p.eval("location.search + location.hash")
+	p.open(serve(t, newHandler(newManyGroups(2))).URL + link)
+	p.until("$('main section') !== null")
+	p.expect("$('h1 span')?.textContent", "g0")
+	p.expect("$('#filter').value", "topic-0")
+}
+
+func testDetailsFollowFilter(t *testing.T, p *tab) {
+	src := newFakeSource(2, 1, 12)
+	src.state.Problems = []marshal.Problem{{Code: "blocked", Severity: "error", Topic: "topic-0", Partition: 2}}
+	show(p, src)
+	p.eval("$$('#map .cell')[5].click()")
+	p.expect(detailsTitle, "topic-0/5")
+	p.press("/")
+	p.call("Input.insertText", params{"text": "topic-0/9"}, nil)
+	assert.NotRegexp(t, "topic-0/5|no longer", p.eval("$('#details').textContent"))
+	p.press("Enter")
+	p.expect(detailsTitle, "topic-0/9")
+	p.eval("$('#problems .link').click()") // the filter does not apply to problems
+	p.expect(detailsTitle, "topic-0/2")
+}
+
+func testDetailsOnPhone(t *testing.T, p *tab) {
+	p.resize(phoneWidth)
+	for _, partitions := range []int{100, 900} { // cells with labels, and without
+		show(p, newFakeSource(2, 1, partitions))
+		p.eval("$('#map').scrollIntoView()")
+		for _, event := range []string{"mousePressed", "mouseReleased"} {
+			p.call("Input.dispatchMouseEvent", params{"type": event, "x": 60, "y": 700, "button": "left", "clickCount": 1}, nil)
+		}
+		p.await("#details", "Committed offset")
+		p.expect("$('#details').getBoundingClientRect().bottom <= innerHeight + 1", "true")
+		p.expect("$('#map [aria-selected=true]').getBoundingClientRect().bottom <= $('#details').getBoundingClientRect().top", "true")
+	}
+}
+
+func testLinkToPartition(t *testing.T, p *tab) {
+	server := serve(t, newHandler(newFakeSource(2, 1, 12)))
+	for _, name := range []string{"topic-0/3", "topic-0/7"} {
+		p.open(server.URL + "/?group=billing#selected=" + name)
+		p.await("#details h3", name)
+	}
+}
+
+func testNoFalseAlarms(t *testing.T, p *tab) {
+	src := newFakeSource(2, 1, 2)
+	src.state.Instances = append(src.state.Instances, marshal.InstanceState{Client: "marshal-resume-YUTC2JWV", Status: "alive"})
+	server := serve(t, newHandler(src))
+	p.open(server.URL + "?group=billing")
+	p.await("#totals", "Members")
+	p.expect("$('#totals dd').textContent", "2 of 2 alive")
+
+	p.eval("$('#freeze').click()")
+	p.until(`/Frozen, \d\d s/.test($('#freshness').textContent)`)
+	p.eval("$('#freeze').click()")
+	p.expect("$('#banner').textContent + document.title", "billing · Marshal")
+	p.await("#freshness", "Live")
+
+	p.open(server.URL + "?group=biling")
+	p.await("#banner", "Not found")
+	p.expect("document.title", "(no data) biling · Marshal")
+}

@@ -1,0 +1,137 @@
+package statuspage
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+)
+
+// The codes of problems that only the page has.
+const (
+	groupStopped = "group_stopped"
+	lagUnknown   = "lag_unknown"
+)
+
+// shownProblems returns the problems that the page lists, the most severe first.
+func shownProblems(s *marshal.GroupState, partitions []partitionView) []marshal.Problem {
+	others := slices.DeleteFunc(slices.Clone(s.Problems), func(p marshal.Problem) bool { return p.Code == "paused" })
+	problems := slices.Concat(mergeStopped(s, others), unmeasured(partitions), pauses(s), unreportedDrains(s))
+	order := []string{diagnose.Error, diagnose.Warning, diagnose.Info}
+	slices.SortStableFunc(problems, func(a, b marshal.Problem) int {
+		return cmp.Compare(slices.Index(order, a.Severity), slices.Index(order, b.Severity))
+	})
+	return problems
+}
+
+// holds returns the codes of the problems that need no repair, but keep a partition from being read or a
+// member from working. A group with one does not look healthy.
+func holds(s *marshal.GroupState) (codes []string) {
+	problems := slices.Concat(s.Problems, pauses(s))
+	for _, code := range []string{"paused", "paused_locally", "drained", "partition_unknown"} {
+		if slices.ContainsFunc(problems, func(p marshal.Problem) bool { return p.Code == code }) {
+			codes = append(codes, code)
+		}
+	}
+	return codes
+}
+
+// mergeStopped makes one problem of the partitions of a group that has no running worker.
+func mergeStopped(s *marshal.GroupState, problems []marshal.Problem) []marshal.Problem {
+	lacksWorker := func(p marshal.Problem) bool {
+		return slices.Contains([]string{"no_workers", "owner_dead", "owner_parked"}, p.Code)
+	}
+	worst := slices.IndexFunc(problems, lacksWorker)
+	if worst < 0 || running(s) > 0 {
+		return problems
+	}
+	stopped := problems[worst]
+	stopped.Code, stopped.Topic, stopped.Partition, stopped.Client = groupStopped, "", -1, ""
+	stopped.Text = "no worker is running"
+	if all := workers(s); len(all) > 0 {
+		last := slices.MaxFunc(all, func(a, b marshal.InstanceState) int { return a.LastHeartbeat.Compare(b.LastHeartbeat) })
+		stopped.Text += fmt.Sprintf("; the last heartbeat was %v ago, from %s", elapsed(last.LastHeartbeat, s.Time), last.Client)
+	}
+	return slices.Insert(slices.DeleteFunc(problems, lacksWorker), worst, stopped)
+}
+
+// unmeasured reports the partitions that Admin could not check for a backlog.
+func unmeasured(partitions []partitionView) []marshal.Problem {
+	first, count := "", 0
+	for i := range partitions {
+		if p := &partitions[i]; p.isUnmeasured() {
+			first, count = cmp.Or(first, partitionName(p.Topic, p.Partition)), count+1
+		}
+	}
+	if count == 0 {
+		return nil
+	}
+	text := "the end offset of " + first + " cannot be read"
+	if count > 1 {
+		text = fmt.Sprintf("the end offsets of %d partitions cannot be read, such as that of %s", count, first)
+	}
+	return []marshal.Problem{{
+		Code: lagUnknown, Severity: diagnose.Warning, Text: text + ", so a backlog would not show",
+		Advice: "Check the leaders of the topic's partitions, and that the page's server may describe the topic.",
+	}}
+}
+
+// isUnmeasured leaves out a partition without an owner, which has a problem anyway and may not exist.
+func (p *partitionView) isUnmeasured() bool { return p.Owner != "" && p.Partition >= 0 && p.End < 0 }
+
+// pauses has one entry for each pause, however many partitions it matches at present. It leaves out the
+// pauses of topics that the group has dropped, which hold nothing back.
+func pauses(s *marshal.GroupState) (problems []marshal.Problem) {
+	dropped := map[string]bool{}
+	for _, k := range s.Keys {
+		dropped[k.Topic] = k.Dropped
+	}
+	for _, p := range s.Pauses {
+		if dropped[p.Topic] {
+			continue
+		}
+		text := "paused " + attribution(p.By, p.Reason, elapsed(p.Since, s.Time))
+		if len(p.Except) > 0 {
+			text += fmt.Sprint(", except partitions ", p.Except)
+		}
+		problems = append(problems, marshal.Problem{
+			Code: "paused", Severity: diagnose.Info, Topic: p.Topic, Partition: p.Partition, Text: text,
+			Command: diagnose.Command("resume", s.Group, lease.Key{Topic: p.Topic, Partition: p.Partition}),
+		})
+	}
+	return problems
+}
+
+// unreportedDrains has an entry for each drain that matches no running member.
+func unreportedDrains(s *marshal.GroupState) (problems []marshal.Problem) {
+	reported := map[string]bool{}
+	for _, p := range s.Problems {
+		if p.Code == "drained" || p.Code == "drain_ignored" {
+			reported[p.Client] = true
+		}
+	}
+	for _, d := range s.Drains {
+		if !reported[d.Client] {
+			problems = append(problems, marshal.Problem{
+				Code: "drained", Severity: diagnose.Info, Client: d.Client,
+				Text:    "drained " + attribution(d.By, d.Reason, elapsed(d.Since, s.Time)),
+				Command: diagnose.MemberCommand("undrain", s.Group, d.Client),
+			})
+		}
+	}
+	return problems
+}
+
+func attribution(by, reason string, ago time.Duration) string {
+	text := fmt.Sprintf("by %s %v ago", by, ago)
+	if reason != "" {
+		text += " (" + reason + ")"
+	}
+	return text
+}
+
+func elapsed(since, now time.Time) time.Duration { return max(now.Sub(since), 0).Round(time.Second) }

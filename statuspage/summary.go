@@ -1,0 +1,42 @@
+package statuspage
+
+import (
+	"context"
+
+	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+)
+
+// summaryView is what the list shows of a group.
+type summaryView struct {
+	Members    int      `json:"members"` // the running workers
+	Partitions int      `json:"partitions"`
+	Owned      int      `json:"owned"`
+	Lag        int64    `json:"lag,string"`
+	Errors     int      `json:"errors"`
+	Warnings   int      `json:"warnings"`
+	Holds      []string `json:"holds,omitempty"`
+	backlog
+}
+
+func summarize(ctx context.Context, src source, group string) (summaryView, error) {
+	s, err := readState(ctx, src, group)
+	if err != nil {
+		return summaryView{}, err
+	}
+	partitions := partitionViews(&s, groupLoad{})
+	v := summaryView{Members: running(&s), Partitions: len(partitions), Lag: unknown, Holds: holds(&s), backlog: totalBacklog(partitions)}
+	for _, p := range partitions {
+		if v.Lag = addKnown(v.Lag, p.Lag); p.Owner != "" {
+			v.Owned++
+		}
+	}
+	for _, p := range shownProblems(&s, partitions) {
+		switch p.Severity {
+		case diagnose.Error:
+			v.Errors++
+		case diagnose.Warning:
+			v.Warnings++
+		}
+	}
+	return v, nil
+}

@@ -151,6 +151,7 @@ func testListOnPhone(t *testing.T, p *tab) {
 	p.open(serve(t, newHandler(src)).URL)
 	p.await("#groups tbody", "At least 12,345 waiting")
 	p.expect("$$('#groups .badge').filter((b) => b.getBoundingClientRect().right > $('.scroll').getBoundingClientRect().right).length", "0")
+	p.expect("$$('#groups .badges').filter((cell) => cell.scrollWidth > cell.clientWidth).length", "0")
 	p.expect("document.documentElement.scrollWidth <= innerWidth", "true")
 	p.screenshot("list-narrow")
 }

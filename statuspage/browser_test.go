@@ -219,8 +219,7 @@ func testKeyboard(t *testing.T, p *tab) {
 	p.press("End", "ArrowLeft")
 	p.expect(detailsTitle, "topic-1/10")
 
-	p.press("/")
-	p.call("Input.insertText", params{"text": "topic-1/1"}, nil)
+	p.filterBy("topic-1/1")
 	p.tabTo("#partitions .switcher :last-child")
 	p.press("Enter")
 	p.expect("$$('#partitions tbody .link').map((b) => b.textContent).join()", "topic-1/1,topic-1/10,topic-1/11")

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -182,11 +183,16 @@ func (p *tab) press(keys ...string) {
 		event := params{"type": "keyDown", "key": key, "windowsVirtualKeyCode": map[string]int{"Tab": 9, "Enter": 13}[key]}
 		if key == "Enter" {
 			event["text"] = "\r"
+		} else if len(key) == 1 {
+			event["text"] = key
 		}
 		p.call("Input.dispatchKeyEvent", event, nil)
 		p.call("Input.dispatchKeyEvent", params{"type": "keyUp", "key": key}, nil)
 	}
 }
+
+// filterBy moves to the filter with its shortcut, and types the text key by key.
+func (p *tab) filterBy(text string) { p.press(strings.Split("/"+text, "")...) }
 
 // tabTo presses Tab until the selected element has the focus.
 func (p *tab) tabTo(selector string) {

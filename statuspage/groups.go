@@ -112,7 +112,8 @@ func (l *groupList) readAny(ctx context.Context, rows []*groupRow) error {
 		}
 		select {
 		case err := <-results:
-			if failures++; err == nil || failures == len(rows) || time.Since(began) >= slowRead {
+			failures++
+			if err == nil || failures == len(rows) || time.Since(began) >= slowRead {
 				return err
 			}
 		case <-time.After(listPatience):

@@ -30,6 +30,7 @@ type fakeSource struct {
 // newFakeSource returns a healthy group whose partitions were claimed ten minutes ago.
 func newFakeSource(members, topics, partitionsPerTopic int) *fakeSource {
 	f := &fakeSource{lettersErr: deadletters.ErrNoTopic}
+	f.state.Group = "billing"
 	for i := range members {
 		f.state.Instances = append(f.state.Instances, marshal.InstanceState{
 			Instance: fmt.Sprint("i", i), Client: fmt.Sprint("worker-", i), Host: fmt.Sprint("node-", i/2),

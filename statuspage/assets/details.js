@@ -35,10 +35,9 @@ function partitionView(p, history) {
   const moves = history?.byClaim.get(p.claim) ?? [];
   return [
     h("h3", {}, p.name, conditionOf(p), h("button", { class: "link", onclick: () => choose({ selected: "" }) }, "Close")),
-    h("div", {},
-      p.why && !p.problems.some((problem) => problem.partition) && h("p", {}, p.why),
-      p.problems.map((problem) => h("p", {}, problem.text))),
-    h("dl", {},
+    p.why && !p.problems.some((problem) => problem.partition) && h("p", {}, p.why),
+    p.problems.map((problem) => h("p", {}, problem.text)),
+    h("dl", { key: "facts" },
       fact(p.whole ? "Owner of the topic" : "Owner", clientButton(p.owner)),
       fact("Committed offset", offset(p.next)),
       fact("End offset", offset(p.end)),

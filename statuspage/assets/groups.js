@@ -80,5 +80,5 @@ function deadLetters({ letters }, now) {
   if (!isCounted(letters)) return h("span", { title }, "Not counted");
   return h("div", { title },
     letters.count > 0 ? badge("warning", `${letters.atLeast ? "At least " : ""}${exact(letters.count)} waiting`) : "0",
-    !isCurrent(letters, now) && note(`${duration(now - letters.time)} ago`));
+    !isCurrent(letters, now) && note(`Counted ${duration(now - letters.time)} ago`));
 }

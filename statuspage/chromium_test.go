@@ -229,6 +229,7 @@ func (p *tab) screenshot(name string) {
 		return
 	}
 	require.NoError(p.t, os.MkdirAll(dir, 0o755))
+	p.call("Page.bringToFront", params{}, nil) // Chromium may never draw a tab in the background
 	p.eval("scrollTo(0, 0)")
 	for _, scheme := range []string{"dark", "light"} {
 		p.setScheme(scheme)

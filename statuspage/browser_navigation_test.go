@@ -34,6 +34,12 @@ func testDetailsFollowFilter(t *testing.T, p *tab) {
 	p.expect(detailsTitle, "topic-0/9")
 	p.eval("$('#problems .link').click()") // the filter does not apply to problems
 	p.expect(detailsTitle, "topic-0/2")
+
+	p.until("location.hash.endsWith('2')")
+	p.navigate("location.reload()")
+	p.await("#details h3", "topic-0/2")
+	p.eval("$('#details .client').click()") // a filter that matches the partition
+	p.expect(detailsTitle, "topic-0/2")
 }
 
 func testDetailsOnPhone(t *testing.T, p *tab) {

@@ -3,11 +3,13 @@ package statuspage
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 )
 
@@ -16,20 +18,24 @@ const (
 	maxSummaries      = 200 // further groups are listed by name only
 	parallelSummaries = 4
 	listPatience      = 2 * time.Second // how long the list waits for a read before it goes on without it
+	retryPatience     = readTimeout / 4 // the same for a group that has failed, so that few reads hang at once
 )
 
-// A groupList keeps the last figures of each group. Each has its own sampler, so that a group that
-// cannot be read holds up no other.
+// A groupList keeps the last figures of each group. Each has its own sampler, and those that fail are
+// retried apart from the rest, so that they hold up no other.
 type groupList struct {
-	source source
-	rows   atomic.Pointer[[]*groupRow]
-	all    sampler[struct{}] // reads all rows
+	rows    atomic.Pointer[[]*groupRow]
+	viewed  atomic.Int64 // when the list was last asked for, in Unix milliseconds
+	update  sampler[struct{}]
+	retry   sampler[struct{}]
+	listing sampler[marshal.GroupList] // checks Kafka while there is no group to read
+	source  source
 }
 
 type groupRow struct {
 	name    string
 	summary sampler[summaryView]
-	letters letterCounter               // only the read of all rows uses it
+	letters letterCounter               // only updateRows uses it
 	counted atomic.Pointer[lettersView] // the latest result of letters
 }
 
@@ -49,19 +55,21 @@ type rowView struct {
 func newGroupList(src source) *groupList {
 	l := &groupList{source: src}
 	l.rows.Store(new([]*groupRow))
-	l.all = sampler[struct{}]{interval: summariesInterval, read: l.readAll}
+	l.update = sampler[struct{}]{interval: summariesInterval, read: l.updateRows}
+	l.retry = sampler[struct{}]{interval: summariesInterval, read: l.retryRows}
+	l.listing = sampler[marshal.GroupList]{interval: summariesInterval, read: src.Groups}
 	return l
 }
 
-// read returns the last figures of the groups. It succeeds only if it has just read one of them, so the
+// read returns the last figures of the groups. It succeeds only if Kafka has just responded, so the
 // list notices an outage as soon as a group's page does. Calls must not overlap.
 func (l *groupList) read(ctx context.Context, names []string) (listView, error) {
 	rows := l.setNames(names[:min(len(names), maxSummaries)])
-	l.all.get(ctx, 0)
+	l.startReads(ctx, 0)
 	if err := l.readAny(ctx, rows); err != nil {
 		return listView{}, err
 	}
-	l.all.get(ctx, listPatience)
+	l.startReads(ctx, listPatience)
 	view := listView{Time: time.Now().UnixMilli(), Groups: make([]rowView, len(rows))}
 	for i, r := range rows {
 		view.Groups[i] = r.view()
@@ -88,23 +96,48 @@ func (l *groupList) setNames(names []string) []*groupRow {
 	return rows
 }
 
-func (l *groupList) readAll(ctx context.Context) (struct{}, error) {
+func (l *groupList) startReads(ctx context.Context, patience time.Duration) {
+	l.viewed.Store(time.Now().UnixMilli())
+	l.retry.get(ctx, 0)
+	l.update.get(ctx, patience)
+}
+
+func (l *groupList) updateRows(ctx context.Context) (struct{}, error) {
 	ctx = deadletters.WithMemo(context.WithoutCancel(ctx)) // each read and count has its own time limit
 	rows := *l.rows.Load()
-	inParallel(rows, func(r *groupRow) { r.summary.get(ctx, listPatience) })
+	readable, _ := splitByFailure(rows)
+	l.readRows(ctx, readable, listPatience)
 	countListedLetters(ctx, l.source, rows)
 	return struct{}{}, nil
 }
 
-// readAny checks that Kafka can be read. It tries one group after another until a read succeeds, and
-// does not wait for a slow one. It fails if all reads do, or if one fails after slowRead.
-func (l *groupList) readAny(ctx context.Context, rows []*groupRow) error {
+func (l *groupList) retryRows(ctx context.Context) (struct{}, error) {
+	_, failing := splitByFailure(*l.rows.Load())
+	l.readRows(context.WithoutCancel(ctx), failing, retryPatience)
+	return struct{}{}, nil
+}
+
+// readRows reads the rows, starting with those that have waited longest. It stops if the viewers leave.
+func (l *groupList) readRows(ctx context.Context, rows []*groupRow, patience time.Duration) {
+	sortBy(rows, func(r *groupRow) int64 { return r.summary.lastStart().UnixMilli() })
+	inParallel(rows, func(r *groupRow) {
+		if time.Since(time.UnixMilli(l.viewed.Load())) < summariesInterval {
+			r.summary.get(ctx, patience)
+		}
+	})
+}
+
+// readAny checks that Kafka can be read. It tries one group after another, the smallest first, until a
+// read succeeds, and does not wait for a slow one. It gives up if all reads fail, or if one fails after
+// slowRead. Kafka is not at fault if the groups are merely missing or cannot be rebuilt.
+func (l *groupList) readAny(ctx context.Context, rows []*groupRow) (outage error) {
 	if len(rows) == 0 {
-		_, err := l.source.Groups(ctx)
-		return err
+		return l.listing.get(ctx, readTimeout).err
 	}
+	readable, failing := splitByFailure(rows)
+	sortBy(readable, func(r *groupRow) int64 { return int64(r.summary.latest().value.Partitions) })
 	began, results, failures := time.Now(), make(chan error, len(rows)), 0
-	for untried := cheapestFirst(rows); ; {
+	for untried := append(readable, failing...); ; {
 		if len(untried) > 0 {
 			r := untried[0]
 			untried = untried[1:]
@@ -112,28 +145,39 @@ func (l *groupList) readAny(ctx context.Context, rows []*groupRow) error {
 		}
 		select {
 		case err := <-results:
+			if err == nil {
+				return nil
+			}
+			if _, unreadable := errors.AsType[unreadableError](err); !unreadable && !isNotFound(err) {
+				outage = err
+			}
 			failures++
-			if err == nil || failures == len(rows) || time.Since(began) >= slowRead {
-				return err
+			if failures == len(rows) || outage != nil && time.Since(began) >= slowRead {
+				return outage
 			}
 		case <-time.After(listPatience):
 		}
 	}
 }
 
-// cheapestFirst orders groups by their number of partitions, and puts those that cannot be read last.
-func cheapestFirst(rows []*groupRow) []*groupRow {
-	var readable, failing []*groupRow
-	partitions := map[*groupRow]int{}
+func splitByFailure(rows []*groupRow) (readable, failing []*groupRow) {
 	for _, r := range rows {
-		if s := r.summary.latest(); s.err == nil {
-			readable, partitions[r] = append(readable, r), s.value.Partitions
+		if r.summary.latest().err == nil {
+			readable = append(readable, r)
 		} else {
 			failing = append(failing, r)
 		}
 	}
-	slices.SortStableFunc(readable, func(a, b *groupRow) int { return cmp.Compare(partitions[a], partitions[b]) })
-	return append(readable, failing...)
+	return readable, failing
+}
+
+// sortBy takes each key once, because a read that is under way can change it.
+func sortBy(rows []*groupRow, key func(*groupRow) int64) {
+	keys := map[*groupRow]int64{}
+	for _, r := range rows {
+		keys[r] = key(r)
+	}
+	slices.SortStableFunc(rows, func(a, b *groupRow) int { return cmp.Compare(keys[a], keys[b]) })
 }
 
 func (r *groupRow) view() rowView {

@@ -104,6 +104,51 @@ func TestUnreadableGroupsMarkOnlyTheirRows(t *testing.T) {
 	})
 }
 
+func TestGroupListDoesNotBlameKafkaForItsOnlyGroups(t *testing.T) {
+	truncated := newFakeSource(0, 0, 0)
+	truncated.state.Unreadable = "its history was truncated"
+	groups := listed(t, newHandler(truncated, "billing", "missing"))
+	assert.Equal(t, "its history was truncated", groups[0].Failure)
+	assert.Contains(t, groups[1].Failure, "missing")
+}
+
+func TestGroupListLimitsItsReadsOfGroupsThatHang(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		src := newManyGroups(100)
+		src.add("well", newFakeSource(1, 1, 1))
+		h := newHandler(src)
+		require.Empty(t, pollList(h, pollInterval))
+		src.edit(func() { src.hang = true })
+		hanging := func() (n int) {
+			for _, r := range *h.list.rows.Load() {
+				if r.summary.busy() {
+					n++
+				}
+			}
+			return n
+		}
+		for end := time.Now().Add(5 * time.Minute); time.Now().Before(end); {
+			pollList(h, pollInterval)
+		}
+		assert.LessOrEqual(t, hanging(), 5*parallelSummaries)
+		assert.WithinDuration(t, time.Now(), time.UnixMilli(listed(t, h)[100].Time), 2*pollInterval)
+
+		time.Sleep(summariesInterval + readTimeout)
+		assert.Zero(t, hanging(), "the viewer has left")
+	})
+}
+
+func TestEmptyGroupListChecksKafkaLessOften(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		src := newManyGroups(0)
+		h := newHandler(src)
+		require.Empty(t, pollList(h, time.Minute))
+		assert.EqualValues(t, time.Minute/summariesInterval+time.Minute/groupsInterval, src.listings)
+		src.edit(func() { src.listErr = errors.New("refused") })
+		assert.Contains(t, pollList(h, summariesInterval), "refused")
+	})
+}
+
 func TestGroupListChecksKafkaWithItsSmallestGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		src, large, small := newManyGroups(0), newFakeSource(1, 1, 100), newFakeSource(1, 1, 1)

@@ -29,7 +29,7 @@ type sampler[T any] struct {
 	mu      sync.Mutex
 	sample  sample[T]
 	due     time.Time     // when the next read may start
-	started time.Time     // when the current read started
+	started time.Time     // when the latest read started
 	done    chan struct{} // closed when the current read ends; nil if there is none
 }
 
@@ -100,6 +100,12 @@ func (s *sampler[T]) latest() sample[T] {
 		latest.err = errSlow
 	}
 	return latest
+}
+
+func (s *sampler[T]) lastStart() time.Time {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.started
 }
 
 func (s *sampler[T]) busy() bool {

@@ -117,6 +117,9 @@ type manyGroups struct {
 	states  map[string]*fakeSource // the groups that differ from the embedded one
 	letters map[string]fakeDeadLetters
 	counts  map[string]int // the number of DeadLetters calls for each group
+
+	listings int // the number of Groups calls
+	listErr  error
 }
 
 type fakeDeadLetters struct {
@@ -140,8 +143,12 @@ func (m *manyGroups) add(name string, state *fakeSource) {
 	m.names, m.states[name] = append(m.names, name), state
 }
 
-func (m *manyGroups) Groups(context.Context) (marshal.GroupList, error) {
-	return marshal.GroupList{Names: m.names}, nil
+func (m *manyGroups) Groups(context.Context) (list marshal.GroupList, err error) {
+	m.edit(func() {
+		m.listings++
+		err = m.listErr
+	})
+	return marshal.GroupList{Names: m.names}, err
 }
 
 func (m *manyGroups) State(ctx context.Context, group string) (marshal.GroupState, error) {

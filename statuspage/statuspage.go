@@ -8,7 +8,6 @@ package statuspage
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"iter"
 	"net/http"
@@ -146,10 +145,15 @@ func (h *handler) watch(name string) *watchedGroup {
 	return g
 }
 
+// An unreadableError says why a group's state cannot be rebuilt from the coordination topic.
+type unreadableError string
+
+func (e unreadableError) Error() string { return string(e) }
+
 func readState(ctx context.Context, src source, group string) (marshal.GroupState, error) {
 	state, err := src.State(ctx, group)
 	if err == nil && state.Unreadable != "" {
-		err = errors.New(state.Unreadable)
+		err = unreadableError(state.Unreadable)
 	}
 	return state, err
 }

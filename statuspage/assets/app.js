@@ -7,7 +7,7 @@ import { Feed, pollNow } from "./feed.js";
 import { groupsView } from "./groups.js";
 import { headerView } from "./header.js";
 import { lettersView, noLettersWait } from "./letters.js";
-import { mapView } from "./map.js";
+import { filteredPartitions, isSelected, mapView } from "./map.js";
 import { membersView } from "./members.js";
 import { prepareHistory, prepareState } from "./model.js";
 import { problemsView, totalsView } from "./summary.js";
@@ -39,9 +39,8 @@ function watchGroup() {
 function groupsChanged() {
   if (groups.data?.names.length === 1 && !query.has("groups")) {
     group = groups.data.names[0];
-    const url = new URL(location.href); // a copy must lead here even if more groups appear
-    url.searchParams.set("group", group);
-    window.history.replaceState(window.history.state, "", url);
+    query.set("group", group); // a copy of the URL must lead here even if more groups appear
+    window.history.replaceState(window.history.state, "", `?${query}${location.hash}`);
     watchGroup();
   } else if (groups.data) {
     summaries.run(() => active() && !group, render);
@@ -99,6 +98,12 @@ function resume() {
   render();
 }
 
+// A new filter closes the details of a partition that it leaves out.
+function choicesChanged({ filter, selected }) {
+  if (filter && !selected && state?.data && !filteredPartitions(state.data).some(isSelected)) choices.selected = "";
+  resume();
+}
+
 // The browser does not reload the page for a link that differs only in its fragment.
 function followLink() {
   choose(saved());
@@ -113,7 +118,7 @@ function tick() {
 
 if (group) watchGroup();
 else groups.run(() => active() && !group, groupsChanged);
-onChoice(resume);
+onChoice(choicesChanged);
 document.addEventListener("visibilitychange", resume);
 addEventListener("hashchange", followLink);
 addEventListener("resize", render);

@@ -20,7 +20,7 @@ export const cellID = (p) => `cell-${p.index}`;
 
 // Scrolls only if the cell is off the screen or, on a phone, would be behind its details.
 export function selectCell(p) {
-  choose({ selected: p?.name ?? "", selectedUnder: choices.filter });
+  choose({ selected: p?.name ?? "" });
   if (p) document.getElementById(cellID(p))?.scrollIntoView({ block: "nearest" });
 }
 

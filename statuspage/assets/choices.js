@@ -5,8 +5,7 @@ const SHARED = { filter: "", selected: "", mode: "" };
 let listener;
 let saving;
 
-// selectedUnder is the filter at the time of the selection. That filter does not hide the details.
-export const choices = { frozen: false, span: 3600_000, kind: "", pages: {}, sorts: {}, selectedUnder: null, ...saved() };
+export const choices = { frozen: false, span: 3600_000, kind: "", pages: {}, sorts: {}, ...saved() };
 
 export function saved() {
   const fragment = new URLSearchParams(location.hash.slice(1));
@@ -20,7 +19,7 @@ export function onChoice(callback) {
 
 export function choose(changes) {
   Object.assign(choices, changes);
-  listener();
+  listener(changes);
   clearTimeout(saving);
   saving = setTimeout(save, 300); // browsers limit how often the URL may change
 }

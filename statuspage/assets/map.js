@@ -18,21 +18,21 @@ export function filteredPartitions({ members, partitions }) {
   return partitions.filter((p) => matches(p.name, p.topic, p.owner) || onHost.has(p.owner));
 }
 
-const isSelected = (p) => p.name === choices.selected || `${p.topic}/*` === choices.selected;
+export const isSelected = (p) => p.name === choices.selected || `${p.topic}/*` === choices.selected;
 
 export function mapView(state, history) {
   if (state.partitions.length === 0) {
     return section("partitions", "Partitions", null, note("No partitions. They appear when a member subscribes to a topic."));
   }
   const partitions = filteredPartitions(state);
-  const selected = (choices.filter === choices.selectedUnder ? state.partitions : partitions).find(isSelected);
+  const selected = state.partitions.find(isSelected);
   const modes = [["owner", "Owner"], ["lag", "Lag"], state.hasLoad && ["load", "Load"], ["table", "Table"]];
   const mode = choices.mode || (state.members.length > MAX_OWNER_COLOURS ? "lag" : "owner");
   let content = note("No partition matches the filter.");
   if (partitions.length > 0) {
     content = mode === "table" ? tableView(partitions, state.hasLoad) : gridView(partitions, selected, mode);
   }
-  const missing = choices.selected && !state.partitions.some(isSelected);
+  const missing = choices.selected && !selected;
   return section("partitions", "Partitions", switcher("Show partitions by", "mode", modes.filter(Boolean), mode),
     h("div", { class: "split" }, h("div", {}, content), detailsView(selected, partitions, history, missing)));
 }

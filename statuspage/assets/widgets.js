@@ -31,7 +31,7 @@ export function clientButton(client) {
 
 // Opens a partition's details, and scrolls to them.
 export function select(name) {
-  choose({ selected: name, selectedUnder: choices.filter });
+  choose({ selected: name });
   document.getElementById("details")?.scrollIntoView({ block: "nearest" });
 }
 

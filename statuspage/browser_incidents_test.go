@@ -73,10 +73,11 @@ func testUnreadableGroupInList(t *testing.T, p *tab) {
 func testPausedTopic(t *testing.T, p *tab) {
 	broker := startBroker(t, 1)
 	admin := startWorker(t, broker, "w1", "eu  west", returning(nil)).Admin()
-	_, err := admin.Pause(t.Context(), "eu  west", "pay", marshal.AllPartitions, marshal.ControlOptions{})
-	require.NoError(t, err)
 	server := serve(t, New(admin))
 	p.open(server.URL + "?groups")
+	p.await("#groups tbody", "4 of 4") // Pause refuses a topic that the group has not announced yet
+	_, err := admin.Pause(t.Context(), "eu  west", "pay", marshal.AllPartitions, marshal.ControlOptions{})
+	require.NoError(t, err)
 	p.await("#groups tbody", "Paused")
 	p.expect("$$('main .ok').length", "0")
 	p.open(server.URL)

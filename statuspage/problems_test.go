@@ -127,6 +127,7 @@ func TestEachPauseAndDrainIsListedOnceWithItsCommand(t *testing.T) {
 		broker := startBroker(t, 1)
 		startWorker(t, broker, "w1", "billing", returning(nil))
 		leaving := startWorker(t, broker, "w2", "billing", returning(nil))
+		time.Sleep(5 * time.Second) // for the workers to share the topic
 		admin, by := dialAdmin(t, broker), marshal.ControlOptions{By: "oncall"}
 		_, err := admin.Pause(t.Context(), "billing", "pay", marshal.AllPartitions, by)
 		require.NoError(t, err)

@@ -21,10 +21,7 @@ const (
 func shownProblems(s *marshal.GroupState, partitions []partitionView) []marshal.Problem {
 	others := slices.DeleteFunc(slices.Clone(s.Problems), func(p marshal.Problem) bool { return p.Code == "paused" })
 	problems := slices.Concat(mergeStopped(s, others), unmeasured(partitions), pauses(s), unreportedDrains(s))
-	order := []string{diagnose.Error, diagnose.Warning, diagnose.Info}
-	slices.SortStableFunc(problems, func(a, b marshal.Problem) int {
-		return cmp.Compare(slices.Index(order, a.Severity), slices.Index(order, b.Severity))
-	})
+	slices.SortStableFunc(problems, func(a, b marshal.Problem) int { return diagnose.CompareSeverity(a.Severity, b.Severity) })
 	return problems
 }
 
@@ -94,7 +91,7 @@ func pauses(s *marshal.GroupState) (problems []marshal.Problem) {
 		if dropped[p.Topic] {
 			continue
 		}
-		text := "paused " + attribution(p.By, p.Reason, elapsed(p.Since, s.Time))
+		text := "paused " + diagnose.Attribution(p.By, p.Reason, elapsed(p.Since, s.Time))
 		if len(p.Except) > 0 {
 			text += fmt.Sprint(", except partitions ", p.Except)
 		}
@@ -118,20 +115,12 @@ func unreportedDrains(s *marshal.GroupState) (problems []marshal.Problem) {
 		if !reported[d.Client] {
 			problems = append(problems, marshal.Problem{
 				Code: "drained", Severity: diagnose.Info, Client: d.Client,
-				Text:    "drained " + attribution(d.By, d.Reason, elapsed(d.Since, s.Time)),
+				Text:    "drained " + diagnose.Attribution(d.By, d.Reason, elapsed(d.Since, s.Time)),
 				Command: diagnose.MemberCommand("undrain", s.Group, d.Client),
 			})
 		}
 	}
 	return problems
-}
-
-func attribution(by, reason string, ago time.Duration) string {
-	text := fmt.Sprintf("by %s %v ago", by, ago)
-	if reason != "" {
-		text += " (" + reason + ")"
-	}
-	return text
 }
 
 func elapsed(since, now time.Time) time.Duration { return max(now.Sub(since), 0).Round(time.Second) }

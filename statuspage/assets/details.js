@@ -14,20 +14,20 @@ export function conditionOf(p) {
   return p.why ? badge("warning", "Waiting") : badge("ok", "OK");
 }
 
-// partitions are those that match the filter. missing says that the group lacks the chosen partition.
-export function detailsView(selected, partitions, history, missing) {
+// partitions are those that match the filter.
+export function detailsView(selected, partitions, history) {
   return h("aside", { id: "details", class: selected && "selected", "aria-label": "Partition details" },
-    selected ? partitionView(selected, history) : laggingView(partitions, missing));
+    selected ? partitionView(selected, history) : laggingView(partitions));
 }
 
 const fact = (name, value, key = name) => h("div", { key }, h("dt", {}, name), h("dd", {}, value));
 
-function laggingView(partitions, missing) {
+function laggingView(partitions) {
   const worst = partitions.filter((p) => p.lag > 0).sort((a, b) => b.lag - a.lag).slice(0, 5);
   return [
     h("h3", {}, "Highest lag"),
     h("dl", {}, worst.map((p) => fact(partitionButton(p.name), meter(exact(p.lag), p.lag / worst[0].lag), p.name))),
-    note(missing ? `The group no longer has ${choices.selected}.` : "Select a partition for its offsets and moves."),
+    note(choices.selected ? `The group no longer has ${choices.selected}.` : "Select a partition for its offsets and moves."),
   ];
 }
 

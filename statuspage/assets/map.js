@@ -32,9 +32,8 @@ export function mapView(state, history) {
   if (partitions.length > 0) {
     content = mode === "table" ? tableView(partitions, state.hasLoad) : gridView(partitions, selected, mode);
   }
-  const missing = choices.selected && !selected;
   return section("partitions", "Partitions", switcher("Show partitions by", "mode", modes.filter(Boolean), mode),
-    h("div", { class: "split" }, h("div", {}, content), detailsView(selected, partitions, history, missing)));
+    h("div", { class: "split" }, h("div", {}, content), detailsView(selected, partitions, history)));
 }
 
 function tableView(partitions, hasLoad) {

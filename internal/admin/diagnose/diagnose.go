@@ -33,10 +33,13 @@ type Problem struct {
 
 // Sort puts the most severe problems first.
 func Sort(problems []Problem) {
+	slices.SortStableFunc(problems, func(a, b Problem) int { return CompareSeverity(a.Severity, b.Severity) })
+}
+
+// CompareSeverity returns a negative number if a is more severe than b.
+func CompareSeverity(a, b string) int {
 	order := []string{Error, Warning, Info}
-	slices.SortStableFunc(problems, func(a, b Problem) int {
-		return cmp.Compare(slices.Index(order, a.Severity), slices.Index(order, b.Severity))
-	})
+	return cmp.Compare(slices.Index(order, a), slices.Index(order, b))
 }
 
 // Group is a group's state at one time.

@@ -122,9 +122,14 @@ type Request struct {
 }
 
 func (g *Group) attribution(r Request) string {
-	text := fmt.Sprintf("by %s %v ago", r.By, seconds(g.now.Sub(r.Since)))
-	if r.Reason != "" {
-		text += " (" + r.Reason + ")"
+	return Attribution(r.By, r.Reason, seconds(g.now.Sub(r.Since)))
+}
+
+// Attribution says who asked for a pause or a drain, how long ago, and why.
+func Attribution(by, reason string, ago time.Duration) string {
+	text := fmt.Sprintf("by %s %v ago", by, ago)
+	if reason != "" {
+		text += " (" + reason + ")"
 	}
 	return text
 }

@@ -17,7 +17,7 @@ import (
 
 // A worker with MaxCrashes takes over from a released worker that was killed. A second released worker
 // reads its records, and a third takes over from its snapshot.
-func TestReleasedWorkersIgnoreCrashRecords(t *testing.T) {
+func TestReleasedWorkersShareAGroupWithCrashRecords(t *testing.T) {
 	forEachReleaseInParallel(t, builtReleases, func(t *testing.T, release version) {
 		f := newRunFleet(t, release)
 		f.start("released-1")

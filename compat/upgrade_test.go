@@ -135,8 +135,7 @@ func TestLaggingKafkaOffsetOfAnotherVersionIsNotTakenForAReset(t *testing.T) {
 }
 
 // A consumer outside Marshal joins Kafka's group of the same ID and commits an offset. The partition's
-// owner, of the current version, notes that in coordination records that the first release does not
-// know.
+// owner, of the current version, notes that in coordination records, which the release then reads.
 func TestMixedVersionGroupToleratesACommitByANonMarshalConsumer(t *testing.T) {
 	forEachReleaseInParallel(t, builtReleases, testStrayCommit)
 }

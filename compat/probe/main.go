@@ -13,14 +13,19 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
 func main() {
-	printFields("State", reflect.TypeFor[marshal.State]())
-	printFields("Stats", reflect.TypeFor[marshal.Stats]())
-	printFields("LogRecord", reflect.TypeFor[marshal.LogRecord]())
+	for _, t := range []reflect.Type{
+		reflect.TypeFor[marshal.State](), reflect.TypeFor[marshal.Stats](), reflect.TypeFor[marshal.LogRecord](),
+		reflect.TypeFor[marshal.GroupState](), reflect.TypeFor[marshal.GroupList](), reflect.TypeFor[marshal.Diagnosis](),
+		reflect.TypeFor[marshal.History](), reflect.TypeFor[marshal.ControlResult](), reflect.TypeFor[marshal.ReaderStats](),
+	} {
+		printFields(t.Name(), t)
+	}
 	for kind := marshal.MemberJoined; !strings.HasPrefix(kind.String(), "EventKind("); kind++ {
 		printEvent(kind)
 	}
@@ -30,7 +35,9 @@ func main() {
 		fmt.Printf("world %d: snapshot %.8x\n", seed, sha256.Sum256(world.AppendBinary(nil)))
 		fmt.Printf("world %d: plan %.8x\n", seed, hashPlan(policy.Compute(world), members, keys))
 	}
-	printLaterFacts()
+	for level := uint8(6); level <= extension.Level; level++ { // the releases lack extension.MinLevel
+		printLoadedPlans(level)
+	}
 }
 
 // printFields prints the JSON tag of every exported field that is reachable from t.

@@ -1,31 +1,14 @@
-//go:build !firstrelease
-
 package main
 
 import (
 	"fmt"
 	"math/rand/v2"
-	"reflect"
 	"time"
 
-	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
-
-// printLaterFacts prints the facts about features that the first release lacks.
-func printLaterFacts() {
-	for _, t := range []reflect.Type{
-		reflect.TypeFor[marshal.GroupState](), reflect.TypeFor[marshal.GroupList](), reflect.TypeFor[marshal.Diagnosis](),
-		reflect.TypeFor[marshal.History](), reflect.TypeFor[marshal.ControlResult](), reflect.TypeFor[marshal.ReaderStats](),
-	} {
-		printFields(t.Name(), t)
-	}
-	for level := uint8(4); level <= extension.Level; level++ {
-		printLoadedPlans(level)
-	}
-}
 
 // printLoadedPlans prints the assignments of groups whose members all have the given feature level.
 func printLoadedPlans(level uint8) {

@@ -60,18 +60,25 @@
 //   - the list of aborted transactions in a Fetch response that reaches its size limit
 //   - open connections to a broker that stops
 //
-// # Fault injection and checkers
+// # Fault injection
 //
-// The rest of the package mainly serves Marshal's own tests. [Faults] injects network faults for
-// one client or for all. [Cluster.OnResponse] and [Cluster.RespondUnusually] change the brokers'
-// responses. [Authority] issues TLS certificates.
-//
-// A [HandoutLog] is a delivery log: it records the messages that one process received and finished.
-// Two independent checkers read these logs. [Judge] finds lost messages, unexplained duplicates and
-// overlapping owners. [Linearize] checks that each partition had one owner at a time.
+// [Faults] injects network faults for one client or for all. [Cluster.OnResponse] and
+// [Cluster.RespondUnusually] change the brokers' responses. [Authority] issues TLS certificates.
 //
 // # Stability
 //
-// Every exported name of this package and of its subpackages keeps working in later releases, like the
-// rest of Marshal's API.
+// These names keep working in later releases, like the rest of Marshal's API:
+//
+//   - [NewCluster] and [Start], with the [Option] values of [WithBrokers], [WithTopic], [WithTLS],
+//     [WithUser] and [WithKfake]
+//   - [Cluster], with its methods Addrs, Config, Close, CreateTopic, Produce, Offsets, Committed,
+//     Faults, OnResponse, RespondUnusually, Authority and Kfake
+//   - [Message], [Text], [Logger] and [VerifyNoLeaks]
+//   - [Faults], [Fault], [Effect], [ActiveFault], [Unusual] and [Authority], with their methods,
+//     fields and constants
+//
+// All other names, and the subpackages, serve Marshal's own tests and can change in any release.
+// Most belong to two independent checkers, which read each process's delivery log ([HandoutLog]).
+// [Judge] finds lost messages, unexplained duplicates and overlapping owners. [Linearize] checks that
+// each partition had one owner at a time.
 package testutil

@@ -9,6 +9,7 @@ import (
 
 	"github.com/sirupsen/logrus"
 
+	"github.com/kafka-marshal/marshal/internal/admin/control"
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -220,6 +221,21 @@ func (n *membershipNotices) warnOfDuplicateClients() {
 		Text: fmt.Sprintf("another running process, %s, uses this client ID; give each process its own", m.nameOf(newest)),
 	}
 	if m.problems.Remind(clientIDInUse, e.problem(), time.Now()) {
+		m.emit(logrus.WarnLevel, e)
+	}
+}
+
+// warnOfOldMember warns every minute while a member of an unsupported release runs.
+func (n *membershipNotices) warnOfOldMember() {
+	const key = "old member"
+	m := n.m
+	old := control.OldMembers(m.group.Log().World())
+	if len(old) == 0 {
+		m.problems.Clear(key)
+		return
+	}
+	e := Event{Kind: Trouble, Client: old[0].Client, Instance: old[0].ID.String(), Text: control.DescribeOldMember(old[0])}
+	if m.problems.Remind(key, e.problem(), time.Now()) {
 		m.emit(logrus.WarnLevel, e)
 	}
 }

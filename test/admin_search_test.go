@@ -11,7 +11,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/search"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
@@ -66,7 +65,7 @@ func TestAdminDropsCachedStateIfALaterRecordDeclaresAGapInTheHistory(t *testing.
 		b, ctx := newEnv(t, "t"), within(t, time.Minute)
 		b.SkipAudit = "a gap voids records"
 		admin := b.admin()
-		_, last := b.silentOwner(lease.WireVersion, lease.MaxTTL)
+		_, last := b.silentOwner(lease.MaxTTL)
 		h, err := admin.History(ctx, testGroup, marshal.HistoryQuery{})
 		require.NoError(t, err)
 		b.NewFakeMember(3).Write(lease.Record{Kind: lease.KindProbe, Probe: lease.Probe{Gap: lease.Span{To: last + 1}}})
@@ -89,7 +88,7 @@ func TestAdminStateIsCurrentAfterALongSearchOfTheCoordinationTopic(t *testing.T)
 		b := newEnv(t, "t")
 		b.marshaler("lives")
 		admin, _ := b.meteredAdmin(20_000)
-		b.silentOwner(extension.Level, 5*time.Second)
+		b.silentOwner(5 * time.Second)
 		b.padShard()
 		began := time.Now()
 		s, err := admin.State(within(t, time.Minute), testGroup)
@@ -107,7 +106,7 @@ func TestAdminForgetsGroupsWhenTheCoordinationTopicIsRecreated(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b, ctx := newEnv(t, "t"), within(t, time.Minute)
 		admin := b.admin()
-		b.silentOwner(lease.WireVersion, lease.MaxTTL)
+		b.silentOwner(lease.MaxTTL)
 		_, err := admin.Groups(ctx)
 		require.NoError(t, err)
 		require.NoError(t, b.RecreateTopic(marshal.MarshalTopic, lease.Shards, nil))
@@ -126,7 +125,7 @@ func TestAdminCommandDoesNotResetAStoppedGroup(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b, shard := newEnv(t, "t"), lease.ShardOf(testGroup)
 		admin := b.admin()
-		b.silentOwner(extension.Level, lease.MaxTTL)
+		b.silentOwner(lease.MaxTTL)
 		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, shard, 1))
 		b.MarkAppendTime(shard)
 		time.Sleep(2 * time.Hour)
@@ -143,7 +142,7 @@ func TestAdminSuggestsGroupNamesWithoutReadingBusyShards(t *testing.T) {
 		admin, link := b.meteredAdmin(testenv.Gigabit)
 		_, err := b.Fill(marshal.MarshalTopic, shard, 8000, 3000)
 		require.NoError(t, err)
-		b.silentOwner(extension.Level, lease.MaxTTL)
+		b.silentOwner(lease.MaxTTL)
 		for range 2 {
 			_, err = admin.State(within(t, patience), testGroup+"x")
 			assert.ErrorContains(t, err, `did you mean "g"?`)

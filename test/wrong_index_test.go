@@ -81,7 +81,7 @@ func missingOffsetsDoNotMakeAGroupNew(t *testing.T) {
 func wrongIndexCannotHideAValidLease(t *testing.T) {
 	s := newOldShard(t)
 	s.neighbours.Age(time.Hour, 2000)
-	s.silentOwner(lease.WireVersion, lease.MaxTTL)
+	s.silentOwner(lease.MaxTTL)
 	s.hideGroup(lease.MaxTTL-time.Second, -1)
 	assert.Equal(t, "a", ownerOf(s.start(s.fastLink(), testGroup).Marshaler, "t", 0))
 }

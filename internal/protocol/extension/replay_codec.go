@@ -99,12 +99,6 @@ func ParseReplayReport(d *lease.Directive) (results []ReplayResult) {
 	return results
 }
 
-// directive encodes the lowest ranges of the set.
-func (s doneSet) directive() lease.Directive {
-	s.ranges = s.ranges[:min(len(s.ranges), maxDoneDirective)]
-	return s.encode()
-}
-
 func (s doneSet) encode() lease.Directive {
 	b := appendNumbers(nil, s.newest, int64(len(s.ranges)))
 	var end int64

@@ -10,7 +10,6 @@ import (
 
 // setConfig chooses the features of a random group with co-partitioned topics.
 type setConfig struct {
-	level  uint8 // the first worker's feature level; the others have the current one
 	byLoad bool
 	maxima bool
 	free   bool // some partitions have no owner
@@ -29,17 +28,15 @@ func scatteredSets(t testing.TB, seed uint64, config setConfig) *fleet {
 	}
 	lone := lease.TopicInterest{Topic: "d", Partitions: 1 + f.rng.Int32N(4)}
 	for i, name := range names(2 + f.rng.IntN(5)) {
-		own, level := in, uint8(extension.Level)
-		if i == 0 {
-			level = config.level
-		} else if seed%2 == 0 && f.rng.IntN(3) > 0 {
+		own := in
+		if i > 0 && seed%2 == 0 && f.rng.IntN(3) > 0 {
 			own.Topics = append(slices.Clone(in.Topics), lone)
 		}
 		own.Weight = f.rng.Int32N(3)
 		if config.maxima && f.rng.IntN(2) == 0 {
 			own.Max = 4 + f.rng.Int32N(8)
 		}
-		f.join(name, level, own)
+		f.join(name, extension.Level, own)
 	}
 	for _, topic := range append(in.Topics, lone) {
 		for p := range topic.Partitions {

@@ -117,9 +117,7 @@ func (c *Consumer) positions(ps []member.Position, load *lease.Load, urgent bool
 		if (urgent || !c.transactions.Crowded()) && p.buffer.SwapMoved(false) {
 			ps = append(ps, p.report())
 		}
-		load.Lag += max(p.buffer.Status().Lag, 0)
-		n, _ := p.uncommitted()
-		load.InFlight += int64(n)
+		p.addLoad(load)
 	}
 	return ps
 }

@@ -24,6 +24,7 @@ type channelState struct {
 	// first and second have passed the lease check, but the application may receive them much later.
 	// They are remembered so that retract can withdraw them. A receive takes no lock, so either may
 	// be gone already. Only the pump sets second, and while it is set no other goroutine sends.
+	// Only the pump clears it too, so the pump may read it without the lock, as it does to send.
 	first    *Message      // the buffered message; nil once known to be received or withdrawn
 	second   *Message      // the message that sendAhead is sending or has just sent
 	dry      bool          // the last fill found no message

@@ -80,7 +80,7 @@ func (s *brokerSearch) acquire(ctx context.Context, want need) (n *conn, err err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.home = n.addr
+	c.homeAddr = n.addr
 	return n, nil
 }
 

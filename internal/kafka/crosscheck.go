@@ -39,33 +39,41 @@ func (c *Client) CrossCheck(ctx context.Context, topics ...string) (outdated boo
 func (c *Client) crossCheck(ctx context.Context, topics []string, patient bool) (outdated, witnessed bool) {
 	ctx, done := c.Hold(OnDelay(ctx, func(error) {})) // the caller does not depend on these brokers
 	defer done()
-	home := c.cachedView(topics)
-	var dissenting []view
-	witnesses := c.witnesses(home)
+
+	// Each witness is compared with homeView. That starts as the cached metadata, which saves a request
+	// if the first witness agrees.
+	homeView := c.cachedView(topics)
+	witnesses := c.witnesses(homeView)
+	var dissenting []view // those that differ from homeView, but do not supersede it
 	for v := range c.views(ctx, witnesses, topics, func() bool { return patient || len(dissenting) > 0 }) {
-		if !v.equal(home) && len(dissenting) == 0 { // the cache may just be older than the home's view
-			var ok bool
-			if home, ok = c.viewAt(ctx, home.addr, topics); !ok {
+		// The first difference may only mean that the cache is old, so ask the home itself.
+		if len(dissenting) == 0 && !v.equal(homeView) {
+			fresh, responded := c.viewAt(ctx, homeView.addr, topics)
+			if !responded {
 				return c.cacheDiffers(v, topics), true
 			}
+			homeView = fresh
 		}
+
+		agrees := v.equal(homeView)
 		switch {
-		case v.equal(home) && !home.lists(home.addr):
-			// A bootstrap address can lead to the very broker that has just responded, so that proves nothing.
+		case agrees && !homeView.lists(homeView.addr):
+			// The home is a bootstrap address, which can lead to this very witness, so that proves nothing.
+			// Make the witness the home, and compare it with the next one.
 			c.moveHome(v)
-			home = v
-		case v.equal(home):
+			homeView.addr = v.addr
+		case agrees:
 			c.keepWitness(v.addr, dissenting)
 			return c.cacheDiffers(v, topics), true
-		case v.supersedes(home, slices.ContainsFunc(dissenting, v.equal)):
+		case v.supersedes(homeView, slices.ContainsFunc(dissenting, v.equal)):
 			c.moveHome(v)
-			c.disregard(home, v)
+			c.disregard(homeView, v)
 			return c.cacheDiffers(v, topics), true
 		default:
 			dissenting = append(dissenting, v)
 		}
 	}
-	return c.cacheDiffers(home, topics), len(witnesses) == 0
+	return c.cacheDiffers(homeView, topics), len(witnesses) == 0
 }
 
 // withHalfTheTime halves the time that ctx has left, so that the caller's own request can still follow a check.
@@ -84,45 +92,11 @@ func (c *Client) ConfirmLeaders(ctx context.Context, topics ...string) {
 	}
 }
 
-// lookups counts the recent metadata requests.
-type lookups struct {
-	since time.Time
-	count int
-}
-
-// add counts a request. It reports true, and starts over, if three have been spread over one to four seconds.
-func (l *lookups) add(now time.Time) (repeated bool) {
-	if now.Sub(l.since) > 2*IOLimit {
-		*l = lookups{since: now}
-	}
-	l.count++
-	repeated = l.count >= 3 && now.Sub(l.since) >= IOLimit/2
-	if repeated {
-		*l = lookups{}
-	}
-	return repeated
-}
-
-// crossCheckIfRepeated starts a cross-check in the background if callers keep asking for metadata. They do
-// that when its routes fail, and a broker that is cut off would give them the same routes for ever.
-func (c *Client) crossCheckIfRepeated(topics []string) {
-	c.mu.Lock()
-	repeated := c.lookups.add(time.Now())
-	c.mu.Unlock()
-	if repeated && c.crossChecking.CompareAndSwap(false, true) {
-		topics = slices.Clone(topics)
-		c.background(func() {
-			defer c.crossChecking.Store(false)
-			c.CrossCheck(c.ctx, topics...)
-		})
-	}
-}
-
 // cachedView returns the cached metadata as the view of the home broker.
 func (c *Client) cachedView(topics []string) view {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	v := view{addr: c.home, brokers: maps.Clone(c.brokers), topics: map[string]Topic{}}
+	v := view{addr: c.homeAddr, brokers: maps.Clone(c.brokers), topics: map[string]Topic{}}
 	for _, name := range topics {
 		if t, ok := c.topics[name]; ok {
 			t.Partitions = slices.Clone(t.Partitions)
@@ -203,19 +177,6 @@ func (c *Client) requestPromptly(ctx context.Context, p *pool, req *kmsg.Metadat
 	return metadata, err
 }
 
-// probe dials a failing broker in the background, more rarely the longer it has been failing.
-func (p *pool) probe() {
-	p.mu.Lock()
-	due := time.Since(p.probedAt) >= min(time.Since(p.failingAt)/2, maxIdle)
-	if due {
-		p.probedAt = time.Now()
-	}
-	p.mu.Unlock()
-	if due {
-		p.dialAhead(1)
-	}
-}
-
 // keepWitness notes a broker that agrees with the home, and avoids the first one that did not.
 func (c *Client) keepWitness(addr string, dissenting []view) {
 	c.mu.Lock()
@@ -230,8 +191,8 @@ func (c *Client) keepWitness(addr string, dissenting []view) {
 // former home that v does not list, which would otherwise make that the first choice again.
 func (c *Client) moveHome(v view) {
 	c.mu.Lock()
-	former := c.home
-	c.home = v.addr
+	former := c.homeAddr
+	c.homeAddr = v.addr
 	if c.avoided == v.addr {
 		c.avoided = ""
 	}
@@ -241,14 +202,19 @@ func (c *Client) moveHome(v view) {
 	}
 }
 
-// disregard keeps Topics from defending what an outdated broker has put into the cache.
+// disregard avoids an outdated broker, and makes the next call of Topics accept the current metadata. Topics
+// otherwise prefers the cache, which that broker has filled, in two cases. disregard removes both:
+//   - A cached leader still serves a topic that is reported as deleted, smaller or re-created. A fenced leader
+//     would, so disregard replaces the list of brokers, which keeps contradictedTopics from asking it.
+//   - The reported leader epochs are lower. Without a topic ID, that is how a re-created topic looks, so
+//     disregard ends the time for which ignoreStaleLeaders rejects them.
 func (c *Client) disregard(outdated, current view) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.avoided = outdated.addr
-	c.brokers = maps.Clone(current.brokers) // a fenced leader still serves a deleted topic, so it must not be asked
+	c.brokers = maps.Clone(current.brokers)
 	for name, t := range current.topics {
-		if t.ID == [16]byte{} { // lower leader epochs are then those of a re-created topic
+		if t.ID == [16]byte{} {
 			c.staleSince[name] = time.Now().Add(-staleLimitWithoutID)
 		}
 	}

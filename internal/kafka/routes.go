@@ -17,14 +17,14 @@ const beforeSeeds = 3
 func (c *Client) candidates() []*pool {
 	c.mu.Lock()
 	brokers, seeds := slices.Collect(maps.Values(c.brokers)), slices.Clone(c.seeds)
-	home, avoided := c.home, c.avoided
+	homeAddr, avoided := c.homeAddr, c.avoided
 	c.mu.Unlock()
 	for _, addrs := range [][]string{brokers, seeds} {
 		rand.Shuffle(len(addrs), func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
 	}
 	var pools []*pool
 	rank := map[string]reachability{}
-	for _, addr := range slices.Concat([]string{home}, brokers, seeds) {
+	for _, addr := range slices.Concat([]string{homeAddr}, brokers, seeds) {
 		if _, seen := rank[addr]; !seen && addr != "" {
 			p := c.pool(addr)
 			pools, rank[addr] = append(pools, p), p.reachability()
@@ -33,7 +33,7 @@ func (c *Client) candidates() []*pool {
 	rank[avoided] = max(rank[avoided], failing)
 	slices.SortStableFunc(pools, func(a, b *pool) int { return cmp.Compare(rank[a.addr], rank[b.addr]) })
 	tier := func(p *pool) int {
-		if p.addr == home || slices.Contains(seeds, p.addr) {
+		if p.addr == homeAddr || slices.Contains(seeds, p.addr) {
 			return 0
 		}
 		return 1

@@ -224,7 +224,7 @@ func (c *Client) updateCache(r *kmsg.MetadataResponse, contradicted map[string]T
 		}
 		t := readTopic(&r.Topics[i])
 		if known, ok := contradicted[t.Name]; ok {
-			topics[t.Name], c.avoided = known, c.home
+			topics[t.Name], c.avoided = known, c.homeAddr
 			continue
 		}
 		if t.Err == nil {
@@ -282,7 +282,7 @@ func (c *Client) ignoreStaleLeaders(t Topic, now time.Time) {
 	}
 	since := cmp.Or(c.staleSince[t.Name], now)
 	if now.Sub(since) < limit && keepNewest(t, c.topics[t.Name]) {
-		c.staleSince[t.Name], c.avoided = since, c.home
+		c.staleSince[t.Name], c.avoided = since, c.homeAddr
 	} else {
 		delete(c.staleSince, t.Name)
 	}

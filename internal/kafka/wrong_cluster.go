@@ -198,7 +198,7 @@ func (c *Client) changeCluster(from, to, why string) bool {
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.clusterID, c.controller, c.home, c.avoided = to, -1, "", ""
+	c.clusterID, c.controller, c.homeAddr, c.avoided = to, -1, "", ""
 	c.responded = false // this cluster may be farther away
 	clear(c.topics)
 	clear(c.staleSince)

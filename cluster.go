@@ -359,7 +359,7 @@ func (c *KafkaCluster) State() []State {
 func (c *KafkaCluster) newFollower(topicID lease.TopicID) *follow.Follower {
 	return follow.New(c.ctx, follow.Config{
 		Client: c.client, Clock: c.clock, Logger: c.logger, Topic: c.settings.topic, TopicID: topicID, Heartbeat: c.settings.heartbeat,
-		NewReader: c.newShardReader, NewListener: c.newGroup, ErrUpgradeNeeded: ErrUpgradeNeeded,
+		NewReader: c.newShardReader, NewListener: c.newGroup,
 		EnsureTopic: func(ctx context.Context) (kafka.Topic, error) { return c.ensureTopic(ctx, nil) },
 		LatestToken: func(ctx context.Context, group string) (int64, error) {
 			return groupoffsets.LatestToken(ctx, c.client, group)

@@ -7,17 +7,18 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // Errors returned by this package. Test for them with [errors.Is].
 var (
 	// ErrTerminated is returned after Terminate or Close, whether of the value itself or of the
 	// Marshaler or KafkaCluster that it belongs to. The value cannot be used again.
-	ErrTerminated = errors.New("marshal: terminated")
+	ErrTerminated = sentinel.ErrTerminated
 	// ErrClaimLost means that the claim under which a message was delivered has ended, so another
 	// owner may process the message again. A store can use [Message.Token] to reject the writes of
 	// the older owner.
-	ErrClaimLost = errors.New("marshal: claim lost")
+	ErrClaimLost = sentinel.ErrClaimLost
 	// ErrCommitPending means that the commit was recorded but cannot be made durable yet. The
 	// partition's offset passes the message only when all earlier messages are committed too.
 	ErrCommitPending = errors.New("marshal: commit is pending until earlier messages are committed")
@@ -30,7 +31,7 @@ var (
 	ErrOwnedByConsumer = errors.New("marshal: owned by a consumer of this marshaler")
 	// ErrUpgradeNeeded means that a member of the group writes a newer protocol version than this
 	// process can read. This process has ended its claims and must be upgraded.
-	ErrUpgradeNeeded = errors.New("marshal: the group uses a newer version of the protocol; upgrade this process")
+	ErrUpgradeNeeded = sentinel.ErrUpgradeNeeded
 	// ErrAuthentication means that the TLS or SASL handshake failed: the credentials are wrong, a
 	// certificate is untrusted or expired, or only one side uses TLS. Dial and NewMarshaler return
 	// it immediately. A later failure is logged; delivery stops when the lease expires and resumes
@@ -42,10 +43,10 @@ var (
 	ErrAuthorization = kafka.ErrAuthorization
 	// ErrSuspended is returned by Healthy while no messages are delivered because the process is
 	// joining its group or its lease is not confirmed. Delivery resumes automatically.
-	ErrSuspended = errors.New("marshal: delivery is suspended")
+	ErrSuspended = sentinel.ErrSuspended
 	// ErrStalled is returned by Healthy when the application has stopped processing a partition's
 	// messages. See [ConsumerOptions.StallTimeout].
-	ErrStalled = errors.New("marshal: message processing has stalled")
+	ErrStalled = sentinel.ErrStalled
 	// ErrNilContext is returned by a call that was given a nil context. The call has no effect.
 	// Pass [context.Background] to wait without a limit.
 	ErrNilContext = errors.New("marshal: nil context")
@@ -56,7 +57,7 @@ var (
 	// finish, also because its outputs cannot be written. It comes in a [PartitionError] that also wraps
 	// the last failure. It also marks the
 	// failures of [ClaimHooks], which come without a PartitionError.
-	ErrHandlerFailed = errors.New("handler failed")
+	ErrHandlerFailed = sentinel.ErrHandlerFailed
 	// ErrNotHandedOut is returned when committing a message that no Consumer delivered.
 	// That includes the messages of a [Reader], which stores no offsets.
 	ErrNotHandedOut = errors.New("marshal: cannot commit: message was not delivered by a Consumer (a Reader stores no offsets)")

@@ -60,6 +60,7 @@ var layout = map[string]placement{
 	// Any group may import the shared packages below, so their own imports are restricted one by one.
 	"internal/instant":    {layer: baseLayer},
 	"internal/neterr":     {layer: baseLayer},
+	"internal/sentinel":   {layer: baseLayer},
 	"internal/suggest":    {layer: baseLayer},
 	"internal/forwarding": {layer: baseLayer},
 	"internal/typed":      {layer: baseLayer},

@@ -7,6 +7,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/run/outage"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // leaseCheck is a result of Host.LeaseValid.
@@ -156,7 +157,7 @@ const recheckLease = 50 * time.Millisecond
 
 // watchLease carries out CancelOnLeaseExpiry until the runner is closed. It is called without the lock.
 func (r *Runner[M]) watchLease() {
-	cause := fmt.Errorf("%w: the lease has expired", r.config.ErrSuspended)
+	cause := fmt.Errorf("%w: the lease has expired", sentinel.ErrSuspended)
 	for r.ctx.Err() == nil {
 		// After a suspend of the machine, the lease is invalid before its monotonic deadline.
 		wait := min(r.config.Clock.Until(r.host.LeaseDeadline()), reviewEvery)

@@ -15,6 +15,8 @@ import (
 	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // rejecting returns a handler that fails every batch that contains the offset.
@@ -353,8 +355,8 @@ func TestInterruptedBatchCountsNoFailure(t *testing.T) {
 		again     int
 	}{
 		"lost partition": {func(h *batchHost) { h.lose(1) }, errDeclined, 4},
-		"skip":           {func(h *batchHost) { h.skip(1, 1) }, errSkipped, 7},
-		"lease":          {func(h *batchHost) { h.expireIn(0); settle(2 * time.Second); h.expireIn(time.Hour) }, errSuspended, 8},
+		"skip":           {func(h *batchHost) { h.skip(1, 1) }, sentinel.ErrSkipped, 7},
+		"lease":          {func(h *batchHost) { h.expireIn(0); settle(2 * time.Second); h.expireIn(time.Hour) }, sentinel.ErrSuspended, 8},
 	} {
 		for _, result := range []string{"nil", "an error", "BatchErrors"} {
 			inBubble(t, name+", returns "+result, func(t *testing.T) {

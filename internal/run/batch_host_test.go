@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"hash/crc32"
 	"slices"
@@ -33,8 +32,6 @@ func asFailures(err error) (map[*message]error, bool) {
 	f, ok := err.(failures)
 	return f, ok
 }
-
-var errSkipped = errors.New("skipped")
 
 // batchHost is a Host with several partitions, which can move. It records the handler's calls and the
 // dead letters. Only the test's goroutine changes its partitions.
@@ -107,7 +104,6 @@ func startBatches(t testing.TB, s batchSetup, handler func(context.Context, []*m
 	c.Fetcher = fetch.New(t.Context(), fetch.Config{Clock: c.Clock, MaxBufferedBytes: cmp.Or(s.maxBuffered, 64<<20)})
 	c.Concurrency, c.Lease, c.DrainTimeout = cmp.Or(c.Concurrency, 16), 10*time.Second, 5*time.Second
 	c.RetryBackoffMin, c.RetryBackoffMax = cmp.Or(c.RetryBackoffMin, 100*time.Millisecond), cmp.Or(c.RetryBackoffMax, 30*time.Second)
-	c.ErrSuspended, c.ErrSkipped, c.ErrHandlerFailed = errSuspended, errSkipped, errors.New("handler failed")
 	h.partitions.Store(1)
 	ctx, stop := context.WithCancel(t.Context())
 	h.runner, h.stop = New(ctx, h, c), stop

@@ -10,6 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 	"github.com/kafka-marshal/marshal/internal/run/outage"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // failureState says what happens next to a message that has failed. Later states are more serious.
@@ -137,7 +138,7 @@ func (f *failure) obstacle(cause string) string {
 
 // report returns the error for Healthy and Events.
 func (f *failure) report(o *Options) error {
-	return fmt.Errorf("%w, %s: %w", o.ErrHandlerFailed, f.describe(o), f.last)
+	return fmt.Errorf("%w, %s: %w", sentinel.ErrHandlerFailed, f.describe(o), f.last)
 }
 
 func (f *failure) isBlocked() bool { return f.state == blocked }

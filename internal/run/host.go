@@ -71,9 +71,6 @@ type Options struct {
 	ReservedTopics    []string      // are never suggested for a DeadLetterTopic that is missing
 	TerminateTimeout  time.Duration // how long Host.Terminate may take after the drain
 
-	// These are the errors of the root package.
-	ErrTerminated, ErrSuspended, ErrSkipped, ErrHandlerFailed, ErrDrainTimeout error
-
 	hasCallback bool // OnDeadLetter is set
 }
 

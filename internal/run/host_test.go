@@ -25,10 +25,7 @@ import (
 
 type message struct{ record }
 
-var (
-	errDeclined  = errors.New("declined")
-	errSuspended = errors.New("suspended")
-)
+var errDeclined = errors.New("declined")
 
 // fakeHost is a Host, and the Owner of its only partition. No broker is behind it.
 type fakeHost struct {
@@ -57,7 +54,6 @@ func newHost(t testing.TB, config Config[message]) *fakeHost {
 	config.Fetcher = fetch.New(t.Context(), fetch.Config{Clock: config.Clock, MaxBufferedBytes: 64 << 20})
 	config.Concurrency, config.Lease = max(config.Concurrency, 1), 10*time.Second
 	config.RetryBackoffMin, config.RetryBackoffMax = cmp.Or(config.RetryBackoffMin, time.Second), cmp.Or(config.RetryBackoffMax, time.Second)
-	config.ErrSuspended, config.ErrHandlerFailed = errSuspended, errors.New("handler failed")
 	h.partition = Partition[message]{Owner: h, Key: lease.Key{Topic: "t"}, Ctx: context.Background(), Buffer: new(fetch.Partition)}
 	h.partition.Buffer.Init(config.Fetcher, h, fetch.Start{Topic: "t", MaxInFlight: 120_000})
 	h.partition.Buffer.TrackFinished()

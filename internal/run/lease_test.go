@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal/internal/run/deadletter"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // settle lets virtual time pass, and waits until all goroutines are blocked.
@@ -116,7 +117,7 @@ func TestLeaseExpiryCancelsCallsOnlyWithCancelOnLeaseExpiry(t *testing.T) {
 			assert.Nil(t, cause.Load())
 			settle(time.Millisecond)
 			if err, _ := cause.Load().(error); cancels {
-				assert.ErrorIs(t, err, errSuspended)
+				assert.ErrorIs(t, err, sentinel.ErrSuspended)
 			} else {
 				assert.NoError(t, err)
 			}

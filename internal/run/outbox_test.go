@@ -19,6 +19,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/run/output"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
@@ -255,7 +256,7 @@ func TestARefusedOutputHoldsBackOnlyItsKeyUntilItIsAcceptedOrSkipped(t *testing.
 				Reason: "an output is too large; raise max.message.bytes of its topic (topic out)",
 			}, c)
 			assert.ErrorIs(t, trouble.Err(), kafka.ErrTooLarge)
-			assert.ErrorIs(t, trouble.Err(), h.runner.config.ErrHandlerFailed)
+			assert.ErrorIs(t, trouble.Err(), sentinel.ErrHandlerFailed)
 			require.Len(t, h.logged(), 1)
 			assert.Contains(t, h.logged()[0], "t/0: offset 0 is not finished: an output is too large")
 

@@ -10,6 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 	"github.com/kafka-marshal/marshal/internal/run/keyqueue"
 	"github.com/kafka-marshal/marshal/internal/run/outage"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // retry is a message or a batch as the outage policy sees it. Its Value lets that start again.
@@ -129,7 +130,7 @@ func (r *Runner[M]) PauseError(now time.Duration) error {
 	defer r.unlock()
 	since, until := r.throttle.pauses.Period()
 	if left := until - now; left > 0 && now-since >= problems.LastsAfter {
-		return fmt.Errorf("marshal: %w: it paused the worker with Unavailable, for another %v", r.config.ErrHandlerFailed, left.Round(time.Millisecond))
+		return fmt.Errorf("marshal: %w: it paused the worker with Unavailable, for another %v", sentinel.ErrHandlerFailed, left.Round(time.Millisecond))
 	}
 	return nil
 }

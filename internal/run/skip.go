@@ -7,6 +7,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/run/output"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // Skip drops a message that the runner has decoded. The partition must be closed until the caller has
@@ -62,7 +63,7 @@ func (r *Runner[M]) skipActive(t *task[M]) {
 	r.move(stateSkipped, t)
 	c.skips++
 	ctx, limit := c.ctx, max(r.config.DrainTimeout, abandonAfter)
-	ctx.cancel(r.config.ErrSkipped)
+	ctx.cancel(sentinel.ErrSkipped)
 	time.AfterFunc(limit, func() {
 		r.lockAndStopSeries()
 		defer r.unlock()

@@ -211,7 +211,7 @@ func (r *Runner[M]) successesAroundPause(surveyed extension.Successes, now time.
 // Err describes the worst failure. Like the methods below, it requires that Failing is positive.
 func (t *Trouble[M]) Err() error {
 	if t.output != nil {
-		return t.options.outputError(*t.output)
+		return outputError(*t.output)
 	}
 	return t.failure.report(t.options)
 }

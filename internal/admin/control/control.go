@@ -25,6 +25,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 const (
@@ -76,10 +77,9 @@ type Partition struct {
 
 // Command is one call of a command. It is not safe for concurrent use.
 type Command struct {
-	Group     Group
-	Control   extension.Control // At is set once it has been read back
-	ErrTooOld error             // the public ErrMemberTooOld
-	Result    Result
+	Group   Group
+	Control extension.Control // At is set once it has been read back
+	Result  Result
 
 	after    int64 // the group's last offset before the command was sent
 	sent     time.Time
@@ -210,7 +210,7 @@ func (c *Command) evaluate(log *history.Log, planner *policy.Planner, now time.T
 
 func (c *Command) tooOld(outcome string) error {
 	return fmt.Errorf("marshal: %w a %s: %s; %s. Upgrade or stop those workers",
-		c.ErrTooOld, c.Control.Verb(), problems.Printable(strings.Join(c.Result.TooOld, ", ")), outcome)
+		sentinel.ErrMemberTooOld, c.Control.Verb(), problems.Printable(strings.Join(c.Result.TooOld, ", ")), outcome)
 }
 
 // ObtainSnapshot joins and leaves a group whose history is truncated, which makes a running member

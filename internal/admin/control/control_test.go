@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,6 +15,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 const (
@@ -25,10 +25,7 @@ const (
 	controlLevel = 4
 )
 
-var (
-	key       = lease.Key{Topic: "t"}
-	errTooOld = errors.New("too old to obey")
-)
+var key = lease.Key{Topic: "t"}
 
 // fakeGroup implements Group and Member on an in-memory coordination topic.
 type fakeGroup struct {
@@ -84,7 +81,7 @@ func (g *fakeGroup) Update(f func(View)) {
 func (g *fakeGroup) pause(t *testing.T) (Result, error) {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	c := &Command{Group: g, Control: extension.Control{Kind: extension.Pause, Key: key, By: "ops"}, ErrTooOld: errTooOld}
+	c := &Command{Group: g, Control: extension.Control{Kind: extension.Pause, Key: key, By: "ops"}}
 	_, err := c.Check(g.log, &g.planner, []lease.Key{key}, time.Now())
 	if err == nil {
 		err = c.Execute(ctx)
@@ -134,7 +131,7 @@ func TestCommandErrorSaysHowFarTheCommandGot(t *testing.T) {
 func TestCommandCheckFailsIfTheOwnerIsTooOld(t *testing.T) {
 	g := newGroup(true)
 	result, err := g.pause(t)
-	assert.ErrorIs(t, err, errTooOld)
+	assert.ErrorIs(t, err, sentinel.ErrMemberTooOld)
 	assert.Equal(t, []string{"owner"}, result.TooOld)
 	assert.Zero(t, g.seq[operator], "nothing was written")
 }

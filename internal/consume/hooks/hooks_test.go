@@ -19,16 +19,12 @@ import (
 	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 const drainTimeout = 5 * time.Second
 
-var (
-	errLost       = errors.New("lost")
-	errTerminated = errors.New("terminated")
-	errFailed     = errors.New("handler failed")
-	errStore      = errors.New("the store is down")
-)
+var errStore = errors.New("the store is down")
 
 // consumer is a Manager with a fake host.
 type consumer struct {
@@ -52,7 +48,6 @@ func newConsumer(t *testing.T, registry *Registry, coPartition bool) *consumer {
 			defer c.mu.Unlock()
 			c.events = append(c.events, e)
 		},
-		ErrClaimLost: errLost, ErrTerminated: errTerminated, ErrHandlerFailed: errFailed,
 	})
 	return c
 }
@@ -182,7 +177,7 @@ func TestHandoverWaitsForMessagesAndThenForOnRevoked(t *testing.T) {
 		save.finish(nil)
 		assert.EqualValues(t, 2, c.wakes.Load())
 		assert.True(t, s.Released())
-		s.End(errLost, nil)
+		s.End(sentinel.ErrClaimLost, nil)
 		s.expectNone()
 		assert.Zero(t, c.warnings(""))
 	})
@@ -206,7 +201,7 @@ func TestOnAssignedIsRetriedAndReported(t *testing.T) {
 			s := c.begin("t", 0)
 			for i := range 12 {
 				s.expect(onAssigned).finishWith(fail)
-				assert.Equal(t, i >= 2, errors.Is(c.health(), errFailed), "after %d s", i)
+				assert.Equal(t, i >= 2, errors.Is(c.health(), sentinel.ErrHandlerFailed), "after %d s", i)
 				sleep(99 * time.Millisecond)
 				s.expectNone()
 				sleep(901 * time.Millisecond)
@@ -232,7 +227,7 @@ func TestNoOtherHookRunsAfterAFailedOnAssigned(t *testing.T) {
 		assert.True(t, s.Released())
 		sleep(time.Minute)
 		assert.ErrorIs(t, c.health(), errStore)
-		s.End(errLost, nil)
+		s.End(sentinel.ErrClaimLost, nil)
 		s.expectNone()
 		assert.NoError(t, c.health())
 	})
@@ -246,10 +241,10 @@ func TestFailedOnRevokedAndOnLostAreReportedAndNotRetried(t *testing.T) {
 			s.expect(onRevoked).finishWith(fail)
 			assert.True(t, s.Released())
 			assert.Equal(t, 1, c.warnings(text))
-			s.End(errLost, nil)
+			s.End(sentinel.ErrClaimLost, nil)
 
 			next := c.open("t", 0)
-			next.End(errLost, nil)
+			next.End(sentinel.ErrClaimLost, nil)
 			next.expect(onLost).finishWith(func() error { panic(fail()) })
 			assert.Equal(t, 1, c.warnings("OnLost of t/0 failed"))
 			c.open("t", 0)
@@ -267,7 +262,7 @@ func TestDrainCancelsOnAssignedAndRunsALaterHookOnlyIfItSucceeded(t *testing.T) 
 				s := c.begin("t", 0)
 				load := s.expect(onAssigned)
 				s.handOver()
-				assert.ErrorIs(t, context.Cause(load.ctx), errLost)
+				assert.ErrorIs(t, context.Cause(load.ctx), sentinel.ErrClaimLost)
 				assert.False(t, s.Released())
 				test(t, c, s, load)
 			})
@@ -289,7 +284,7 @@ func TestDrainCancelsOnAssignedAndRunsALaterHookOnlyIfItSucceeded(t *testing.T) 
 	drain("succeeds after the claim has ended", func(t *testing.T, _ *consumer, s *scriptedClaim, load *scriptedCall) {
 		sleep(drainTimeout)
 		assert.True(t, s.Released())
-		s.End(errLost, nil)
+		s.End(sentinel.ErrClaimLost, nil)
 		s.expectNone()
 		load.finish(nil)
 		s.expect(onLost)
@@ -327,11 +322,11 @@ func TestHookThatIgnoresItsContextHoldsUpOnlyItsPartition(t *testing.T) {
 			assert.True(t, s.Released())
 			assert.Equal(t, context.DeadlineExceeded, save.ctx.Err())
 			assert.Equal(t, 1, c.warnings("timed out"))
-			s.End(errLost, nil)
+			s.End(sentinel.ErrClaimLost, nil)
 
 			later := newConsumer(t, c.registry, false)
 			for range 100 {
-				later.begin("t", keys[1]).End(errLost, nil)
+				later.begin("t", keys[1]).End(sentinel.ErrClaimLost, nil)
 			}
 			next := later.begin("t", keys[1])
 			later.open("other", keys[1])
@@ -362,14 +357,14 @@ func TestOnRevokedAndOnLostWaitForCancelledHandlers(t *testing.T) {
 				s.Drain()
 				s.Settle(running.Load)
 			} else {
-				s.End(errLost, running.Load)
+				s.End(sentinel.ErrClaimLost, running.Load)
 			}
 			sleep(handlerGrace / 2)
 			s.expectNone()
 			running.Store(false)
 			sleep(pollEvery)
 			s.expect(last).finish(nil)
-			s.End(errLost, nil)
+			s.End(sentinel.ErrClaimLost, nil)
 		}
 
 		running.Store(true)
@@ -380,7 +375,7 @@ func TestOnRevokedAndOnLostWaitForCancelledHandlers(t *testing.T) {
 		sleep(handlerGrace)
 		s.expectNone()
 		assert.Equal(t, Replace, s.State())
-		s.End(errLost, running.Load)
+		s.End(sentinel.ErrClaimLost, running.Load)
 		s.expect(onLost)
 	})
 }
@@ -400,8 +395,8 @@ func TestHooksWaitForAValidLease(t *testing.T) {
 		fresh.expect(onAssigned)
 
 		save := s.expect(onRevoked)
-		s.End(errLost, nil)
-		assert.Equal(t, errLost, context.Cause(save.ctx))
+		s.End(sentinel.ErrClaimLost, nil)
+		assert.Equal(t, sentinel.ErrClaimLost, context.Cause(save.ctx))
 		save.finish(save.ctx.Err())
 		s.expectNone()
 	})
@@ -437,7 +432,7 @@ func TestHooksShareTheTimeLimitOfTermination(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		c.Stop(ctx)
-		assert.Equal(t, errTerminated, context.Cause(load.ctx))
+		assert.Equal(t, sentinel.ErrTerminated, context.Cause(load.ctx))
 		load.finish(load.ctx.Err())
 		c.begin("t", 3).expectNone()
 
@@ -451,7 +446,7 @@ func TestHooksShareTheTimeLimitOfTermination(t *testing.T) {
 		assert.WithinDuration(t, deadline, time.Now(), time.Millisecond)
 
 		for _, s := range []*scriptedClaim{slow, late, loading} {
-			s.End(errTerminated, nil)
+			s.End(sentinel.ErrTerminated, nil)
 		}
 		late.expect(onLost).finish(nil)
 		c.Close(ctx)
@@ -473,7 +468,7 @@ func TestNilHookFunctionsSucceed(t *testing.T) {
 				synctest.Wait()
 				assert.True(t, claim.Released())
 			}
-			claim.End(errLost, nil)
+			claim.End(sentinel.ErrClaimLost, nil)
 		}
 		assert.Zero(t, c.warnings(""))
 	})
@@ -490,7 +485,7 @@ func TestCloseWaitsForOnLostButNotForever(t *testing.T) {
 		withConsumer(t, func(t *testing.T, c *consumer) {
 			s := c.open("t", 0)
 			c.Stop(context.Background())
-			s.End(errTerminated, nil)
+			s.End(sentinel.ErrTerminated, nil)
 			lost, began := s.expect(onLost), time.Now()
 			defer time.AfterFunc(takes, func() { lost.do <- func() error { return nil } }).Stop()
 			c.Close(context.Background())

@@ -28,10 +28,11 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
-// Config holds the consumer's options with the same names, and the root package's errors. Its
-// functions are called under the package's lock, and must not block.
+// Config holds the consumer's options with the same names. Its functions are called under the
+// package's lock, and must not block.
 type Config struct {
 	DrainTimeout, RetryBackoffMin, RetryBackoffMax time.Duration
 	CoPartition                                    bool
@@ -43,8 +44,6 @@ type Config struct {
 	LeaseValid func() bool
 	Wake       func() // a result of Claim.State or Claim.Released may have changed
 	Emit       func(logrus.Level, event.Event)
-
-	ErrClaimLost, ErrTerminated, ErrHandlerFailed error
 }
 
 // Registry keeps the hooks of successive claims of a partition from overlapping, even if they belong
@@ -129,7 +128,7 @@ func (m *Manager) Add(key lease.Key, token int64) *Claim {
 	defer m.registry.mu.Unlock()
 	c := &Claim{m: m, key: key, token: token, backoff: kafka.Backoff{Min: m.config.RetryBackoffMin, Max: m.config.RetryBackoffMax}}
 	if m.stopping {
-		c.cause = m.config.ErrTerminated
+		c.cause = sentinel.ErrTerminated
 		return c
 	}
 	m.claims[c] = struct{}{}

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // hookChecker checks the hooks of all claims in a random run.
@@ -99,7 +100,7 @@ func (c *randomClaim) end() {
 	c.hookChecker.mu.Lock()
 	c.ended = true
 	c.hookChecker.mu.Unlock()
-	c.End(errLost, nil)
+	c.End(sentinel.ErrClaimLost, nil)
 }
 
 // act makes one of the calls that the root package could make now, and reports whether the claim is still active.

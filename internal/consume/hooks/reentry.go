@@ -12,6 +12,7 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/event"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // This file handles the calls that a hook makes to the library, and that would wait for that same hook.
@@ -131,8 +132,7 @@ const seekGrace = 5 * time.Second
 // OutliveClaim returns the context for a Seek. A Seek ends the claim, and with it the context of the
 // claim's hook, before it is complete. So if ctx ends for that reason, the result lasts a little longer.
 func OutliveClaim(ctx context.Context) (context.Context, context.CancelFunc) {
-	c, ok := ctx.Value(claimKey{}).(*Claim)
-	if !ok {
+	if _, inHook := ctx.Value(claimKey{}).(*Claim); !inHook {
 		return ctx, func() {}
 	}
 	base, stopDeadline := context.WithoutCancel(ctx), func() {}
@@ -142,7 +142,7 @@ func OutliveClaim(ctx context.Context) (context.Context, context.CancelFunc) {
 	longer, cancel := context.WithCancel(base)
 	stop := context.AfterFunc(ctx, func() {
 		defer cancel()
-		if errors.Is(context.Cause(ctx), c.m.config.ErrClaimLost) || errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		if errors.Is(context.Cause(ctx), sentinel.ErrClaimLost) || errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			select {
 			case <-longer.Done(): // at the deadline, with the same error
 			case <-time.After(seekGrace):

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 func TestSeekInAHookOutlivesTheClaimButObeysTheCallersContext(t *testing.T) {
@@ -23,7 +25,7 @@ func TestSeekInAHookOutlivesTheClaimButObeysTheCallersContext(t *testing.T) {
 		}
 		cancel()
 		sleep(time.Second)
-		s.End(errLost, nil)
+		s.End(sentinel.ErrClaimLost, nil)
 		sleep(seekGrace - time.Millisecond)
 		assert.Equal(t, []error{context.DeadlineExceeded, context.Canceled, nil}, []error{seeks[0].Err(), seeks[1].Err(), seeks[2].Err()})
 		sleep(time.Millisecond)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/event"
 	"github.com/kafka-marshal/marshal/internal/problems"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // This file describes problems for the log, the events and Healthy. Its methods of Claim require the lock.
@@ -36,7 +37,7 @@ func (c *Claim) newError(text string, result *failure) error {
 	if result == nil {
 		return &hookError{text: text}
 	}
-	return &hookError{text, []error{c.m.config.ErrHandlerFailed, result.err}}
+	return &hookError{text, []error{sentinel.ErrHandlerFailed, result.err}}
 }
 
 // reportFailure reports a failed hook that is not retried.

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // The claims of co-partitioned topics are resumed one after the other, in any order.
@@ -40,7 +42,7 @@ func TestResumedClaimWaitsForOnAssignedOfItsCoPartitionedClaim(t *testing.T) {
 		assert.False(t, late.Resume())
 		assert.Equal(t, Hold, busy.State())
 		late.expect(onRevoked).finish(nil)
-		late.End(errLost, nil)
+		late.End(sentinel.ErrClaimLost, nil)
 		c.open("b", 0)
 		assert.Equal(t, Open, busy.State())
 	})
@@ -55,7 +57,7 @@ func TestOnRevokedWaitsForTheHandlersOfALostCoPartitionedClaim(t *testing.T) {
 			busy.Drain()
 			idle.handOver()
 			returnsAt := time.Now().Add(returnsAfter)
-			busy.End(errLost, func() bool { return time.Now().Before(returnsAt) })
+			busy.End(sentinel.ErrClaimLost, func() bool { return time.Now().Before(returnsAt) })
 			time.Sleep(min(returnsAfter, handlerGrace) - time.Millisecond)
 			idle.expectNone()
 			time.Sleep(2 * pollEvery)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/problems"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // This file decides when each hook starts. Its functions require the lock.
@@ -162,9 +163,9 @@ func (c *Claim) supervise(now time.Time) time.Time {
 		return never
 	case call.hook == onRevoked:
 	case m.stopping:
-		call.interrupt(m.config.ErrTerminated, now)
+		call.interrupt(sentinel.ErrTerminated, now)
 	case c.draining:
-		call.interrupt(fmt.Errorf("%w: it is being handed over", m.config.ErrClaimLost), now)
+		call.interrupt(fmt.Errorf("%w: it is being handed over", sentinel.ErrClaimLost), now)
 	}
 	if c.settledAt.IsZero() || c.expired {
 		return never

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // Liveness tracks whether the application is still reading, even after the partition on which it
@@ -90,5 +91,5 @@ func (m *Monitor) Problem(now time.Duration) error {
 		return nil
 	}
 	return fmt.Errorf("%w: offset %d of %s/%d, delivered %v ago, timed out, and the application has not polled since",
-		m.config.ErrStalled, h.at, h.key.Topic, h.key.Partition, (now - h.since).Round(time.Millisecond))
+		sentinel.ErrStalled, h.at, h.key.Topic, h.key.Partition, (now - h.since).Round(time.Millisecond))
 }

@@ -13,17 +13,17 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/problems"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // WarnAfter is how long a message may stay uncommitted or unread without a warning if StallTimeout
 // is not set. Healthy is not affected: the application has set no limit on its handlers.
 const WarnAfter = 20 * time.Second
 
-// Config holds the options with the same names, and the root package's ErrStalled.
+// Config holds the options with the same names.
 type Config struct {
 	StallTimeout   time.Duration
 	StrictOrdering bool
-	ErrStalled     error
 }
 
 // Host receives a Monitor's findings.
@@ -87,7 +87,7 @@ func (m *Monitor) Check(parts []*Partition, running bool, now time.Duration) {
 // stall describes p at the offset last seen.
 func (m *Monitor) stall(p *Partition, format string, args ...any) Stall {
 	text := fmt.Sprintf(format, args...)
-	return Stall{Offset: p.at, Text: text, Err: fmt.Errorf("%w: %s", m.config.ErrStalled, text)}
+	return Stall{Offset: p.at, Text: text, Err: fmt.Errorf("%w: %s", sentinel.ErrStalled, text)}
 }
 
 // checkOldest checks the age of the oldest message in flight, counted from when it became the oldest,

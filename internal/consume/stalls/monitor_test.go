@@ -2,7 +2,6 @@ package stalls
 
 import (
 	"context"
-	"errors"
 	"testing"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 func TestWatchdogUnsubscribesAHungApplication(t *testing.T) {
@@ -78,11 +78,9 @@ type fakeHost struct {
 	stalls     []Stall
 }
 
-var errStalled = errors.New("stalled")
-
 func newFakeHost(stallTimeout time.Duration) *fakeHost {
 	f := new(fakeHost)
-	f.Monitor = New(f, Config{StallTimeout: stallTimeout, ErrStalled: errStalled})
+	f.Monitor = New(f, Config{StallTimeout: stallTimeout})
 	p := &Partition{Owner: f, Key: lease.Key{Topic: "t"}, Buffer: new(fetch.Partition)}
 	p.Buffer.Init(fetch.New(context.Background(), fetch.Config{MaxBufferedBytes: 1 << 20}), nil, fetch.Start{Offset: 7, MaxInFlight: 10})
 	f.parts = []*Partition{p}
@@ -117,7 +115,7 @@ func TestAnUncommittedMessageTimesOutUnlessThePartitionIsPaused(t *testing.T) {
 	assert.Equal(t, ClaimFacts{TimedOut: true, Moved: true}, facts)
 
 	f.NoteHang(f.HangOf(f.parts[0], 6*time.Second))
-	assert.ErrorIs(t, f.Problem(6*time.Second), errStalled)
+	assert.ErrorIs(t, f.Problem(6*time.Second), sentinel.ErrStalled)
 	f.Touch()
 	assert.NoError(t, f.Problem(6*time.Second))
 

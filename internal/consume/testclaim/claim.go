@@ -10,22 +10,22 @@ import (
 	"sync"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // Claim is safe for concurrent use.
 type Claim struct {
-	key      lease.Key
-	released error
-	ctx      context.Context
-	cancel   context.CancelCauseFunc
+	key    lease.Key
+	ctx    context.Context
+	cancel context.CancelCauseFunc
 
 	mu   sync.Mutex
 	next int64 // the committed offset
 }
 
-// NewClaim returns a claim whose context ends with the cause released when it is released.
-func NewClaim(key lease.Key, start int64, released error) *Claim {
-	c := &Claim{key: key, released: released, next: start}
+// NewClaim returns a claim whose context ends with sentinel.ErrReleased when it is released.
+func NewClaim(key lease.Key, start int64) *Claim {
+	c := &Claim{key: key, next: start}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	return c
 }
@@ -56,7 +56,7 @@ func (c *Claim) Release(ctx context.Context, next int64) error {
 		return err
 	}
 	err = ctx.Err() // read first, because ctx may be the claim's own
-	c.cancel(c.released)
+	c.cancel(sentinel.ErrReleased)
 	return err
 }
 

@@ -52,9 +52,6 @@ type Config struct {
 	// NewListener returns the listener of a new group. It must not take the group lock or call the
 	// Follower.
 	NewListener func(*Group) Listener
-
-	// ErrUpgradeNeeded is the error for a group that has a record of a newer protocol version.
-	ErrUpgradeNeeded error
 }
 
 // Follower follows the shards of one coordination topic. It is safe for concurrent use.

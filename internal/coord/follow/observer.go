@@ -21,6 +21,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // errNoBase means that an observer, which cannot request a snapshot, has nowhere to start replaying
@@ -296,7 +297,7 @@ func (d *discovery) giveUp(g *Group, err error) {
 // version. The caller holds g.mu.
 func (g *Group) stopIfOutdated() {
 	if slices.ContainsFunc(g.events, func(e lease.Event) bool { return e.Kind == lease.Newer }) {
-		err := g.r.config.ErrUpgradeNeeded
+		err := sentinel.ErrUpgradeNeeded
 		g.live, g.unreadable = false, err.Error()
 		g.listener.Emit(logrus.WarnLevel, event.Event{Kind: event.UpgradeNeeded, Err: err, Text: strings.TrimPrefix(err.Error(), "marshal: ")})
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/search"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // electionTime is how long an observer's search may fail before the rationalizer starts polling. From then on,
@@ -70,7 +71,7 @@ func (d *discovery) follow(ctx context.Context, reader *coordlog.Reader, unchang
 	if err == nil {
 		err = g.replayFrom(ctx, reader, unchanged, base, t, end)
 	}
-	if errors.Is(err, errNoBase) || errors.Is(err, d.r.config.ErrUpgradeNeeded) {
+	if errors.Is(err, errNoBase) || errors.Is(err, sentinel.ErrUpgradeNeeded) {
 		d.giveUp(g, err)
 		if d.r.position() > end { // a base may have gone by
 			d.add(g)

@@ -240,14 +240,8 @@ func (n *membershipNotices) warnOfOldMember() {
 	}
 }
 
-// nameOf returns an instance's client ID and short instance ID, for messages. The caller holds the
-// group lock.
-func (m *Marshaler) nameOf(id lease.InstanceID) string {
-	if i := m.group.Log().World().Instance(id); i != nil {
-		return fmt.Sprintf("%s (%v)", problems.Printable(i.Client), id)
-	}
-	return id.String()
-}
+// nameOf returns an instance's name, for messages. The caller holds the group lock.
+func (m *Marshaler) nameOf(id lease.InstanceID) string { return m.group.Log().World().NameOf(id) }
 
 // emitMember reports an event about a member. The caller holds the group lock.
 func (m *Marshaler) emitMember(level logrus.Level, kind EventKind, id lease.InstanceID, text string) {

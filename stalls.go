@@ -11,7 +11,6 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
 	"github.com/kafka-marshal/marshal/internal/consume/stalls"
-	"github.com/kafka-marshal/marshal/internal/consume/start"
 	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -143,7 +142,7 @@ func (c *Consumer) unstarted(started int, now time.Duration) (found []stalls.Fou
 		return nil
 	}
 	for _, cl := range c.running() {
-		count, reason := c.startObstacle(cl.key)
+		count, _, reason := c.startObstacle(cl)
 		first, last := cl.key.Partition, cl.key.Partition
 		if cl.key.Partition == lease.WholeTopic {
 			first, last = 0, max(count-1, 0)
@@ -156,24 +155,6 @@ func (c *Consumer) unstarted(started int, now time.Duration) (found []stalls.Fou
 		}
 	}
 	return found
-}
-
-// startObstacle returns the topic's partition count, and what keeps k from starting if it has not.
-// Unlike the result of pending, the reason is fit to publish.
-func (c *Consumer) startObstacle(k lease.Key) (count int32, reason string) {
-	topic, member := c.topicSet.Topic(k.Topic), c.starter.Standby(k.Topic)
-	count = int32(len(topic.Partitions))
-	switch err := c.health.Get(start.ProblemKey, time.Now()); {
-	case topic.Err != nil:
-		return count, "cannot get the topic's metadata: " + fetch.PublicCause(topic.Err)
-	case k.Partition >= count:
-		return count, "the partition is not in the owner's metadata"
-	case member != "":
-		return count, start.StandbyReason(k.Topic, member)
-	case err != nil:
-		return count, "cannot look up the start offset: " + fetch.PublicCause(err)
-	}
-	return count, "looking up the start offset"
 }
 
 // conditionReport encodes the conditions that have lasted long enough. Only the loop calls it.

@@ -4,21 +4,13 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
-	"unicode"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// Printable quotes an untrusted name if it contains unprintable characters, so that it cannot forge
-// a log line or control a terminal.
-func Printable(name string) string {
-	if strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) }) {
-		return strconv.Quote(name)
-	}
-	return name
-}
+// Printable is lease.Printable, for the names in any message.
+func Printable(name string) string { return lease.Printable(name) }
 
 // PartitionNames formats partitions for a log line, as in "orders [0 2], paid (whole)".
 func PartitionNames(byTopic map[string][]int32) string {

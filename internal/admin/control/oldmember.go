@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
@@ -31,6 +30,6 @@ func OldMembers(w *lease.World) (old []*lease.Instance) {
 
 // DescribeOldMember returns the report about a member that OldMembers has returned.
 func DescribeOldMember(in *lease.Instance) string {
-	return fmt.Sprintf("member %s (%v) runs Marshal 0.3.0 or earlier, which is too old for this group: it can disturb the balance "+
-		"and leave co-partitioned topics unread; stop it, and upgrade it before it starts again", problems.Printable(in.Client), in.ID)
+	return fmt.Sprintf("member %s runs Marshal 0.3.0 or earlier, which is too old for this group: it can disturb the balance "+
+		"and leave co-partitioned topics unread; stop it, and upgrade it before it starts again", in.Name())
 }

@@ -41,10 +41,10 @@ func HasAliveOwner(w *lease.World, k lease.Key) bool {
 }
 
 // OldTopicError returns the error for a Seek whose topic ID the world state has refused.
-func OldTopicError(w *lease.World, k lease.Key, nameOf func(lease.InstanceID) string) error {
+func OldTopicError(w *lease.World, k lease.Key) error {
 	text := "the topic was re-created, and the group has another ID for it; try again"
 	if _, l, _ := w.Owner(k.Topic, k.Partition); HasAliveOwner(w, k) {
-		text += "; if that keeps failing, the partition's owner " + nameOf(l.Instance) +
+		text += "; if that keeps failing, the partition's owner " + w.NameOf(l.Instance) +
 			" has died or is too old to correct the topic ID: replace it with an up-to-date worker"
 	}
 	return errors.New(text)

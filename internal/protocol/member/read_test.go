@@ -122,5 +122,5 @@ func TestDescribeOwnerNamesTheCurrentOwner(t *testing.T) {
 	assert.Contains(t, q.m.describeOwner(part(0)), " owns it")
 	assert.Contains(t, p.m.describeOwner(lease.Key{Topic: "u", Partition: 1}), " owns the whole topic")
 	assert.Equal(t, "it has no owner", p.m.describeOwner(part(7)))
-	assert.Equal(t, instance("zz").String(), p.m.nameOf(instance("zz")))
+	assert.Equal(t, instance("zz").String(), p.m.world().NameOf(instance("zz")))
 }

@@ -115,7 +115,22 @@ func TestWhyReportsDeadServiceAsOneProblem(t *testing.T) {
 	})
 }
 
-func TestRateAdaptsToServiceRateLimit(t *testing.T) {
+// rateLimited returns the behavior of a service that accepts 100 requests a second.
+func rateLimited(burst int, refusal behavior) func(seenRequest) behavior {
+	limit := rate.NewLimiter(100, burst)
+	return func(seenRequest) behavior {
+		if limit.Allow() {
+			return behavior{after: 5 * time.Millisecond}
+		}
+		return refusal
+	}
+}
+
+// Once retries mix with new messages, the rate depends on the order of goroutines, and a rare order raises it
+// too far. So this test checks the rate only before the first retry. In package flow,
+// TestRateAdaptsToServiceRateLimitInNearlyEveryOrder checks the rest.
+func TestFirstRefusalsLowerTheRateAndEveryMessageArrives(t *testing.T) {
+	const messages, shortestBackoff = 550, 100 * time.Millisecond
 	for name, c := range rounds.Cases(t, map[string]struct {
 		burst   int
 		refusal behavior
@@ -125,33 +140,37 @@ func TestRateAdaptsToServiceRateLimit(t *testing.T) {
 		"429 with Retry-After": {100, behavior{status: http.StatusTooManyRequests, retryAfter: "1"}},
 	}, "429") {
 		t.Run(name, func(t *testing.T) {
-			simulate(t, 1500, manyKeys, func(t *testing.T, s *harness) {
-				limit := rate.NewLimiter(100, c.burst)
-				w := s.forward("first", s.serve(&service{behavior: func(seenRequest) behavior {
-					if limit.Allow() {
-						return behavior{after: 5 * time.Millisecond}
-					}
-					return c.refusal
-				}}))
-				s.await("a request", time.Minute, func() bool { return len(s.requests(all)) > 0 })
-				began := s.now()
-				var limits []float64 // take the median, because a single reading could fall within a burst of requests
-				for range 8 {
-					time.Sleep(time.Second)
-					limits = append(limits, w.RateLimit())
-				}
-				slices.Sort(limits)
-				assert.InDelta(t, 150, limits[len(limits)/2], 70)
-				why := s.why()
-				assert.Regexp(t, `\A(info rate_limited: .*the service is at its capacity.*\n){4}\z`, why)
+			simulate(t, messages, manyKeys, func(t *testing.T, s *harness) {
+				s.forward("first", s.serve(&service{behavior: rateLimited(c.burst, c.refusal)}))
+				s.finish(10 * time.Minute)
+				assert.Len(t, s.requests(answered(http.StatusOK)), messages)
+				assert.Empty(t, s.deadLetters())
 
-				time.Sleep(4 * time.Second)
-				assert.Greater(t, len(s.requests(answered(http.StatusOK))), 12*80)
-				s.finish(1500*time.Second/80 - (s.now() - began))
-				assert.LessOrEqual(t, len(s.requests(answered(c.refusal.status))), 1500*3/2)
+				// About 200 refusals bring the rate down. Without a limit, all messages would be sent by then.
+				firstRetry := s.requests(all)[0].arrived + shortestBackoff
+				early := s.requests(func(v seenRequest) bool { return v.arrived < firstRetry })
+				assert.Less(t, len(early), 450, "requests before the first retry")
 			})
 		})
 	}
+}
+
+// Only a comparison of retries with new messages can make a real limit seem to apply to certain keys.
+// No retry is due during this test, so the rate settles in every order of goroutines.
+func TestRateAdaptsToServiceRateLimitWhileRetriesWait(t *testing.T) {
+	simulate(t, 1300, manyKeys, func(t *testing.T, s *harness) {
+		refusal := behavior{status: http.StatusTooManyRequests, retryAfter: "60"}
+		w := s.forward("first", s.serve(&service{behavior: rateLimited(100, refusal)}))
+		s.await("a request", time.Minute, func() bool { return len(s.requests(all)) > 0 })
+		var limits []float64 // take the median, because the limit dips just after a burst of requests
+		for range 4 {
+			assert.Greater(t, s.rate(time.Second), 80.0)
+			limits = append(limits, w.RateLimit())
+		}
+		slices.Sort(limits)
+		assert.InDelta(t, 150, limits[len(limits)/2], 70)
+		assert.Regexp(t, `\A(info rate_limited: .*the service is at its capacity.*\n){4}\z`, s.why())
+	})
 }
 
 func TestRateFlagIsAnUpperBound(t *testing.T) {

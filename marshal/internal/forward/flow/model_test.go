@@ -18,7 +18,7 @@ import (
 const ms = time.Millisecond
 
 var (
-	seeds     = flag.Uint64("seeds", 0, "number of seeds that TestRandomServices runs (default 4, or 100 with LONG_TESTS=1)")
+	seeds     = flag.Uint64("seeds", 0, "number of seeds for each test that plays many (default: a few, or more with LONG_TESTS=1)")
 	firstSeed = flag.Uint64("first", 0, "the first of those seeds")
 )
 

@@ -1,6 +1,9 @@
 package flow_test
 
 import (
+	"cmp"
+	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -32,6 +35,63 @@ func TestRateSettlesNearServiceRateLimit(t *testing.T) {
 			}
 		}
 	}
+}
+
+// In a rare order of requests, retries do worse than new messages for so long that the refusals seem to
+// follow certain keys, and the rate rises too far. So a few seeds may miss the bounds. With -v, the test
+// lists them.
+func TestRateAdaptsToServiceRateLimitInNearlyEveryOrder(t *testing.T) {
+	for name, c := range rounds.Cases(t, map[string]struct {
+		burst   float64
+		refusal Response
+	}{
+		"503":                  {20, Response{Status: 503}},
+		"429":                  {100, Response{Status: 429}},
+		"429 with Retry-After": {100, Response{Status: 429, RetryAfter: time.Second}},
+	}, "429") {
+		t.Run(name, func(t *testing.T) {
+			played, missed := cmp.Or(*seeds, rounds.Count(1000, 5)), uint64(0)
+			for i := range played {
+				service := Service{Seed: *firstSeed + i, Takes: Always(5 * ms), Jitter: ms, Refuses: Bucket(100, c.burst), Refusal: c.refusal}
+				if misses := missedRateBounds(service); len(misses) > 0 {
+					missed++
+					t.Logf("seed %d: %q", service.Seed, misses)
+				}
+			}
+			t.Logf("%d of %d seeds miss a bound", missed, played)
+			// A change of the rules makes other seeds miss, so allow more than the share in docs/forward-limits.md.
+			assert.LessOrEqual(t, missed, 1+played/200, "seeds that miss a bound")
+		})
+	}
+}
+
+// missedRateBounds forwards a backlog to a service that accepts 100 requests a second, and describes each
+// bound that the forwarder misses.
+func missedRateBounds(service Service) (misses []string) {
+	const messages, leastPerSecond = 1500, 80
+	m := new(Model)
+	s := NewServer(service, m)
+	var limits []float64
+	for i := range 8 {
+		m.After(time.Duration(i+1)*time.Second, func() { limits = append(limits, m.RateLimit(0)) })
+	}
+	m.Play(s, Load{Messages: messages}, messages*time.Second/leastPerSecond)
+
+	slices.Sort(limits)
+	if median := limits[len(limits)/2]; median < 150-70 || median > 150+70 {
+		misses = append(misses, fmt.Sprintf("the median limit is %.0f", median))
+	}
+	if early := s.Tally(0, 12*time.Second).Accepted; early <= 12*leastPerSecond {
+		misses = append(misses, fmt.Sprintf("only %d messages are accepted in 12 s", early))
+	}
+	total := s.Tally(0, time.Minute)
+	if total.Accepted < messages {
+		misses = append(misses, fmt.Sprintf("%d messages are late", messages-total.Accepted))
+	}
+	if total.Refused > messages*3/2 {
+		misses = append(misses, fmt.Sprintf("%d requests are refused", total.Refused))
+	}
+	return misses
 }
 
 func TestKeysThatAreAlwaysRefusedDoNotLowerTheRate(t *testing.T) {

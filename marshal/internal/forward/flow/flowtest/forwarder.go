@@ -54,7 +54,8 @@ func startForwarder(m *Model, s *Server, load Load, index int) {
 		client: &client{model: m, server: s, began: m.now, lifetimes: flow.Lifetimes{Timeout: Timeout}}, load: load, index: index,
 		flow: flow.New(config), outage: outage.New[*task](config.MaxOutage, maxBackoff), probes: turns.Probes{Most: config.Concurrency},
 	}
-	f.queue.Lots = rand.NewPCG(1, uint64(index))
+	f.queue.Lots = rand.NewPCG(1+s.Seed, uint64(index))
+	m.forwarders = append(m.forwarders, f)
 	f.review()
 }
 
@@ -149,6 +150,9 @@ func (f *forwarder) startAt(perSecond float64, now time.Duration) (at time.Durat
 
 func (f *forwarder) loadOne() bool {
 	number := f.loaded*f.load.Forwarders + f.index
+	if f.load.Messages > 0 && number >= f.load.Messages {
+		return false
+	}
 	if f.load.PerSecond > 0 {
 		if at := scale(time.Second, float64(number)/f.load.PerSecond) - f.began; at > f.now() {
 			f.alarm(at)

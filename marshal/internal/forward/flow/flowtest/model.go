@@ -20,7 +20,8 @@ func Defaults() flow.Config {
 type Load struct {
 	Forwarders int           // 0 for one
 	Apart      time.Duration // between their starts
-	PerSecond  float64       // messages that arrive; 0 for an endless backlog
+	PerSecond  float64       // messages that arrive; 0 if all are there from the start
+	Messages   int           // in all; 0 for no end
 	Keys       int           // 0 if each message has its own
 	Partitions int           // of each forwarder, for MaxInFlight; 0 for one
 	Fixed      int           // if set, each forwarder ignores package flow's limits, and has this many requests in flight
@@ -30,8 +31,9 @@ type Load struct {
 type Model struct {
 	DeadLetters []int // their keys
 
-	now    time.Duration
-	events events
+	now        time.Duration
+	events     events
+	forwarders []*forwarder
 }
 
 type event struct {
@@ -55,6 +57,12 @@ func (m *Model) Now() time.Duration { return m.now }
 func (m *Model) After(d time.Duration, do func()) {
 	m.events = append(m.events, event{m.now + d, do})
 	heap.Push(&m.events, nil)
+}
+
+// RateLimit returns the limit that a forwarder reports at present; see flow.Controller.Rate.
+func (m *Model) RateLimit(forwarder int) float64 {
+	f := m.forwarders[forwarder]
+	return f.flow.Rate(f.now())
 }
 
 // Play starts forwarders for a server that has m as its clock, and runs them until the given time.

@@ -65,7 +65,7 @@ func (q *request) abandoned() bool { return q.conn.request != q }
 
 // NewServer starts a service.
 func NewServer(service Service, clock Clock) *Server {
-	s := &Server{Service: service, clock: clock, random: rand.New(rand.NewPCG(1, 2))}
+	s := &Server{Service: service, clock: clock, random: rand.New(rand.NewPCG(1+service.Seed, 2))}
 	if len(s.Instances) == 0 {
 		s.Instances = []int{0}
 	}
@@ -158,11 +158,20 @@ func (c *Connection) Send(message, key int, reply func(Response)) {
 func (s *Server) refuses(q *request) bool { return s.Refuses != nil && s.Refuses(q.key, s.clock.Now()) }
 
 // jitter keeps requests from taking exactly the same time.
-func (s *Server) jitter(d time.Duration) time.Duration { return scale(d, 1-s.random.Float64()/100) }
+func (s *Server) jitter(d time.Duration) time.Duration {
+	if s.Jitter > 0 {
+		return d + scale(s.Jitter, s.random.Float64())
+	}
+	return scale(d, 1-s.random.Float64()/100)
+}
 
 func (s *Server) respondSoon(q *request, r Response) {
 	s.tally().Refused++
-	s.clock.After(s.jitter(max(s.RefusalTakes, time.Millisecond)), func() { q.respond(r) })
+	takes := s.RefusalTakes
+	if s.Jitter == 0 {
+		takes = max(takes, time.Millisecond)
+	}
+	s.clock.After(s.jitter(takes), func() { q.respond(r) })
 }
 
 func (q *request) respond(r Response) {

@@ -23,9 +23,14 @@ type Service struct {
 	Refuses      Refusals           // may be nil
 	Hangs        func(key int) bool // for ever, without occupying a worker; may be nil
 	Refusal      Response           // the response when Refuses returns true
-	RefusalTakes time.Duration      // how long a refusal takes with AtOnce; at least a millisecond
+	RefusalTakes time.Duration      // how long a refusal takes with AtOnce; at least a millisecond, unless Jitter is set
 	Stage        Stage              // when a request is refused
 	Other        func(key int) bool // the keys that count in Tally.Others; nil for all
+
+	// Seed selects all that is left to chance in a run: the jitter, and the backoffs and lots of a Model's forwarders.
+	// They decide the order of requests and responses, as the order of goroutines does in a real forwarder.
+	Seed   uint64
+	Jitter time.Duration // the most that is added to each response's time; 0 shortens it by up to 1% instead
 }
 
 // Queue is the order in which an instance takes its requests.

@@ -229,12 +229,17 @@ func (n *membershipNotices) warnOfDuplicateClients() {
 func (n *membershipNotices) warnOfOldMember() {
 	const key = "old member"
 	m := n.m
-	old := control.OldMembers(m.group.Log().World())
+	w := m.group.Log().World()
+	self := w.Instance(m.instance)
+	old := control.OldMembers(w, func(i *lease.Instance) bool { return self != nil && i.Renewed > self.FirstJoin })
 	if len(old) == 0 {
 		m.problems.Clear(key)
 		return
 	}
 	e := Event{Kind: Trouble, Client: old[0].Client, Instance: old[0].ID.String(), Text: control.DescribeOldMember(old[0])}
+	if len(old) > 1 {
+		e.Text += fmt.Sprintf(" (`marshal why` lists all %d such members)", len(old))
+	}
 	if m.problems.Remind(key, e.problem(), time.Now()) {
 		m.emit(logrus.WarnLevel, e)
 	}

@@ -3,7 +3,9 @@ package test
 import (
 	"slices"
 	"testing"
+	"time"
 
+	logtest "github.com/sirupsen/logrus/hooks/test"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -57,30 +59,46 @@ func TestRunningMemberOfAnUnsupportedReleaseIsReportedUntilItLeaves(t *testing.T
 	}
 }
 
-func TestMemberOfAnUnsupportedReleaseIsNotReportedIfNobodyHasToStopIt(t *testing.T) {
-	for name, start := range map[string]func(*testEnv) *marshal.Marshaler{
-		"killed before the upgrade": func(b *testEnv) *marshal.Marshaler {
-			b.marshaler("creates the topic").Terminate()
-			b.oldMember("old", 5)
-			return b.member("a", testGroup, "t")
-		},
-		"a command": func(b *testEnv) *marshal.Marshaler {
-			a := b.member("a", testGroup, "t")
-			b.oldMember("marshal-seek-ABCDEFGH", 2)
-			return a
-		},
-	} {
+func TestMemberOfAnUnsupportedReleaseIsNotReportedIfItWasKilled(t *testing.T) {
+	for name, besideCurrent := range map[string]bool{"just before the upgrade": false, "earlier, with a supported member": true} {
 		t.Run(name, func(t *testing.T) {
 			simulate(t, func(t *testing.T) {
-				a := start(newEnv(t, "t"))
-				events := listen(t, a)
-				eventually(t, "the claims", func() bool { return claimCount(a) == 4 })
-				testenv.WaitTicks(t, 10, testTTL/10)
-				require.Len(t, a.State().Instances, 2)
-				assert.NoError(t, a.Healthy())
-				assert.Empty(t, a.State().Notices)
-				assert.Empty(t, events.of(marshal.Trouble))
+				b := newEnv(t, "t")
+				b.marshaler("creates the topic").Terminate()
+				if besideCurrent {
+					current := b.NewFakeMember(2)
+					current.TTL = lease.MaxTTL
+					current.Join("current")
+				}
+				b.oldMember("old", 5)
+				if besideCurrent {
+					time.Sleep(time.Hour)
+				}
+				log, logged := logtest.NewNullLogger()
+				assertNoOldMember(t, b.marshaler("a", marshal.WithLogger(log)))
+				for _, entry := range logged.AllEntries() {
+					assert.NotContains(t, entry.Message, "too old")
+				}
 			})
 		})
 	}
+}
+
+func TestCommandOfAnUnsupportedReleaseIsNotReported(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		a := b.marshaler("a")
+		b.oldMember("marshal-seek-ABCDEFGH", 2)
+		assertNoOldMember(t, a)
+	})
+}
+
+// assertNoOldMember checks for a while that m reports nothing, although an old member is in its group.
+func assertNoOldMember(t *testing.T, m *marshal.Marshaler) {
+	for range 20 {
+		require.NoError(t, m.Healthy())
+		require.Empty(t, m.State().Notices)
+		testenv.WaitTicks(t, 1, testTTL/10)
+	}
+	assert.True(t, slices.ContainsFunc(m.State().Instances, func(in marshal.InstanceState) bool { return in.Client != "a" }))
 }

@@ -8,10 +8,12 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// OldMembers returns the members below extension.MinLevel. A group can neither refuse nor evict them, so an
-// operator must stop them. It leaves out commands, which leave by themselves. It also leaves out a member
-// that has written nothing since the first supported one joined, because it may have been killed for the upgrade.
-func OldMembers(w *lease.World) (old []*lease.Instance) {
+// OldMembers returns the running members below extension.MinLevel. A group can neither refuse nor evict them,
+// so an operator must stop them. Commands do not count, because they leave by themselves.
+//
+// A member that was killed stays alive until its eviction. One therefore counts only if it has written since the
+// first supported member joined, and if the caller's own evidence says that it is running.
+func OldMembers(w *lease.World, running func(*lease.Instance) bool) (old []*lease.Instance) {
 	if w.WireVersion() >= extension.MinLevel { // the lowest level of an alive member
 		return nil
 	}
@@ -25,11 +27,11 @@ func OldMembers(w *lease.World) (old []*lease.Instance) {
 			upgraded = in.FirstJoin
 		}
 	}
-	return slices.DeleteFunc(old, func(in *lease.Instance) bool { return in.Renewed < upgraded })
+	return slices.DeleteFunc(old, func(in *lease.Instance) bool { return in.Renewed < upgraded || !running(in) })
 }
 
 // DescribeOldMember returns the report about a member that OldMembers has returned.
 func DescribeOldMember(in *lease.Instance) string {
-	return fmt.Sprintf("member %s runs Marshal 0.3.0 or earlier, which is too old for this group: it can disturb the balance "+
-		"and leave co-partitioned topics unread; stop it, and upgrade it before it starts again", in.Name())
+	return fmt.Sprintf("member %s runs Marshal 0.3.0 or earlier, which is too old to share a group with newer workers: it can disturb "+
+		"the balance and leave co-partitioned topics unread; stop it, and upgrade it before it starts again", in.Name())
 }

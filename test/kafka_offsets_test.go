@@ -339,3 +339,22 @@ func TestTerminateCommitsOffsetsToKafka(t *testing.T) {
 		assert.Contains(t, metadata, "client=a")
 	})
 }
+
+func TestTerminateCommitsOffsetsToKafkaIfTheSuccessorHasCrashed(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		m, successor := b.marshaler("a"), b.member("b", testGroup, "t")
+		k := collect(t, b.consumer(m, marshal.ConsumerOptions{CommitInterval: time.Minute}, "t"))
+		waitForBalance(t, 4, m, successor)
+		b.crash(successor)
+		b.ProduceNumbered("t", 4, 0, 10)
+		eventually(t, "the messages of two partitions", func() bool { return k.count() == 20 })
+		k.stop()
+		m.Terminate()
+		for p := range int32(4) {
+			offset, _, err := b.Committed(testGroup, "t", p)
+			require.NoError(t, err)
+			assert.EqualValues(t, len(k.offsets("t", p)), max(offset, 0), "partition %d", p)
+		}
+	})
+}

@@ -89,8 +89,8 @@ func (f *fleet) logFields(v version, pattern *regexp.Regexp) (fields []string) {
 }
 
 // inBothDirections runs a test in which a worker reads what one of the other version wrote.
-func inBothDirections(t *testing.T, releases []version, test func(f *fleet, writer, reader string)) {
-	forEachReleaseInParallel(t, releases, func(t *testing.T, release version) {
+func inBothDirections(t *testing.T, test func(f *fleet, writer, reader string)) {
+	forEachReleaseInParallel(t, builtReleases, func(t *testing.T, release version) {
 		for writer, reader := range map[string]string{"released-1": "current-1", "current-1": "released-1"} {
 			t.Run("written by "+writer, func(t *testing.T) {
 				t.Parallel()
@@ -101,7 +101,7 @@ func inBothDirections(t *testing.T, releases []version, test func(f *fleet, writ
 }
 
 func TestWorkerJoinsFromASnapshotWrittenByAnotherVersion(t *testing.T) {
-	inBothDirections(t, builtReleases, func(f *fleet, writer, reader string) {
+	inBothDirections(t, func(f *fleet, writer, reader string) {
 		f.start(writer)
 		f.joinFromSnapshot(reader, f.logEnd())
 		f.stop(writer)
@@ -110,7 +110,7 @@ func TestWorkerJoinsFromASnapshotWrittenByAnotherVersion(t *testing.T) {
 }
 
 func TestWorkerResumesFromKafkaOffsetsCommittedByAnotherVersion(t *testing.T) {
-	inBothDirections(t, builtReleases, func(f *fleet, writer, reader string) {
+	inBothDirections(t, func(f *fleet, writer, reader string) {
 		f.start(writer)
 		f.stop(writer)
 		require.NoError(f.t, f.DeleteTopic(marshal.MarshalTopic))
@@ -122,7 +122,7 @@ func TestWorkerResumesFromKafkaOffsetsCommittedByAnotherVersion(t *testing.T) {
 // A worker that mistook the other version's lagging commit for an operator's offset reset would rewind
 // to that offset.
 func TestLaggingKafkaOffsetOfAnotherVersionIsNotTakenForAReset(t *testing.T) {
-	inBothDirections(t, builtReleases, func(f *fleet, writer, reader string) {
+	inBothDirections(t, func(f *fleet, writer, reader string) {
 		f.start(writer)
 		f.stop(writer)
 		for _, o := range f.offsets() {

@@ -252,7 +252,7 @@ func (g *Group) activity(now time.Time) (last int64, active bool) {
 		return -1, g.unreadable == ""
 	}
 	for i := range g.log.World().Instances() {
-		active = active || now.Sub(time.UnixMilli(i.RenewedTime)) <= i.TTL
+		active = active || !i.Overdue(now)
 	}
 	return g.log.World().Last(), active
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"time"
 	"unicode"
 )
 
@@ -25,4 +26,10 @@ func (w *World) NameOf(id InstanceID) string {
 		return in.Name()
 	}
 	return id.String()
+}
+
+// Overdue reports whether the instance's last renewal is older than its TTL at a time. It compares that time
+// with a broker's timestamp, so it is no ground for an eviction.
+func (in *Instance) Overdue(now time.Time) bool {
+	return now.Sub(time.UnixMilli(in.RenewedTime)) > in.TTL
 }

@@ -2,6 +2,7 @@ package lease
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 )
@@ -13,4 +14,10 @@ func TestInstanceNameEscapesItsClientID(t *testing.T) {
 		w.Apply(&Record{Kind: KindJoin, Version: WireVersion, Instance: id, Seq: 1, Join: Join{Client: client, TTL: MinTTL}}, nil)
 		assert.Equal(t, want+" ("+id.String()+")", w.NameOf(id))
 	}
+}
+
+func TestInstanceIsOverdueOnceItsTTLHasPassed(t *testing.T) {
+	in := Instance{RenewedTime: 5000, TTL: time.Second}
+	assert.False(t, in.Overdue(time.UnixMilli(6000)))
+	assert.True(t, in.Overdue(time.UnixMilli(6001)))
 }

@@ -47,7 +47,8 @@ Lets a drained member take partitions again.
 	aboutSkip = `
 Marks one message as finished without processing it. No other message is repeated or lost. marshal
 why names the offset that blocks a partition, and marshal peek shows its message. marshal replay
-undoes the skip, and a later marshal seek cancels it.
+undoes the skip, and a later marshal seek cancels it. A skip cancels a handler of Run, but cannot
+interrupt a worker's own loop. Restart a worker that stays stuck.
 
   marshal skip -group billing -topic orders -partition 3 -offset 1207 -reason "invalid JSON"
 `

@@ -59,8 +59,8 @@ func TestBatchAccessorsMatchItsMessages(t *testing.T) {
 				assert.Equal(t, m.Topic, batch.Topic())
 				assert.Equal(t, m.Partition, batch.Partition())
 				assert.Equal(t, m.Token(), batch.Token())
+				assert.Same(t, m.Context(), batch.Context())
 			}
-			assert.NoError(t, batch.Context().Err())
 			require.NoError(t, batch.Messages[3].Commit(), "one message can be committed before its batch")
 			require.NoError(t, batch.Commit())
 			at, _ := c.Position(batch.Topic(), batch.Partition())

@@ -28,6 +28,21 @@ func (m *Manager) Assigning(ctx context.Context, partition lease.Key) bool {
 	return false
 }
 
+// AssignedKey returns the partition or topic whose OnAssigned makes a call with ctx. Unlike Assigning, it does
+// not count an unknown caller. It is false for nil.
+func (m *Manager) AssignedKey(ctx context.Context) (key lease.Key, ok bool) {
+	if m == nil {
+		return key, false
+	}
+	caller := m.registry.claimOf(ctx)
+	if caller == nil || caller.m != m {
+		return key, false
+	}
+	m.registry.mu.Lock()
+	defer m.registry.mu.Unlock()
+	return caller.key, caller.assigns(caller.key)
+}
+
 // assigns reports whether c's OnAssigned is running and loads the partition's state.
 func (c *Claim) assigns(partition lease.Key) bool {
 	if c.call == nil || c.call.hook != onAssigned {

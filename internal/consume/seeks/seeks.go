@@ -1,5 +1,5 @@
 // Package seeks follows the seeks that callers wait for. [Locate] checks their offsets, and [Pending] matches
-// them with the member's records. Read seeks.go first.
+// them with the member's records. [Chain] remembers those of OnAssigned. Read seeks.go first.
 package seeks
 
 import (
@@ -16,9 +16,16 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
+// Target is where a caller has asked to go.
+type Target struct {
+	Value  int64 // an offset, sarama.OffsetOldest or sarama.OffsetNewest; with ByTime, Unix milliseconds
+	ByTime bool
+}
+
 // Seek is the seek of one partition. The group lock guards it while it is pending.
 type Seek struct {
 	Key      lease.Key
+	Target   Target
 	TopicID  lease.TopicID
 	Next     int64 // before Locate, it can be sarama.OffsetOldest or sarama.OffsetNewest
 	Restores bool  // it comes from the partition's OnAssigned
@@ -35,7 +42,7 @@ type Seek struct {
 
 // New returns a Seek without a topic ID.
 func New(topic string, partition int32, next int64) *Seek {
-	return &Seek{Key: lease.Key{Topic: topic, Partition: partition}, Next: next}
+	return &Seek{Key: lease.Key{Topic: topic, Partition: partition}, Target: Target{Value: next}, Next: next}
 }
 
 // Over reports whether the seek was applied or has failed.

@@ -49,6 +49,9 @@ func consume(ctx context.Context, m *marshal.Marshaler, process func(*marshal.Me
 
 	for msg := range c.ConsumeChannel() {
 		if err := process(msg); err != nil {
+			if msg.Context().Err() != nil {
+				continue // the claim has ended, as in a handover or a seek, and that has cancelled the work
+			}
 			m.PrintState()
 			return err // the message is not committed, so the next owner gets it again
 		}

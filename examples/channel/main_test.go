@@ -64,6 +64,16 @@ func TestTheNextWorkerResumesAtAMessageThatFailed(t *testing.T) {
 	})
 }
 
+func TestTheLoopGoesOnAfterASeekHasCancelledItsWork(t *testing.T) {
+	memnet.Simulate(t, func(t *testing.T) {
+		broker := newBroker(t)
+		m, _ := join(t, broker, "a")
+		testenv.CheckLoopOutlastsASeek(t, broker, "billing", "orders", m.Seek, func(ctx context.Context, work func(context.Context, int64) error) error {
+			return consume(ctx, m, func(msg *marshal.Message) error { return work(msg.Context(), msg.Offset) })
+		})
+	})
+}
+
 func TestASignalLetsTheCurrentMessageFinish(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		broker := newBroker(t)

@@ -59,6 +59,9 @@ func readOrders(ctx context.Context, m *marshal.Marshaler, process func(*marshal
 			continue
 		}
 		if err := process(msg); err != nil {
+			if msg.Context().Err() != nil {
+				continue // the claim has ended, as in a handover or a seek, and that has cancelled the work
+			}
 			return err // the message is not committed, so the next owner gets it again
 		}
 		if err := msg.Commit(); err != nil {
@@ -66,6 +69,15 @@ func readOrders(ctx context.Context, m *marshal.Marshaler, process func(*marshal
 		}
 	}
 	return nil
+}
+
+// withTimeout returns a process function for these loops. Its work ends with the message's claim, or after 30 s.
+func withTimeout(work func(context.Context, *marshal.Message) error) func(*marshal.Message) error {
+	return func(msg *marshal.Message) error {
+		ctx, cancel := context.WithTimeout(msg.Context(), 30*time.Second)
+		defer cancel()
+		return work(ctx, msg)
+	}
 }
 
 // fetchOrders processes one message at a time, until ctx ends or process fails.
@@ -86,6 +98,9 @@ func fetchOrders(ctx context.Context, m *marshal.Marshaler, process func(*marsha
 			return nil // ctx has ended, or another goroutine has called Terminate
 		}
 		if err := process(msg); err != nil {
+			if msg.Context().Err() != nil {
+				continue // the claim has ended, as in a handover or a seek, and that has cancelled the work
+			}
 			return err // the message is not committed, so the next owner gets it again
 		}
 		if err := msg.Commit(); err != nil { // does not wait for Kafka
@@ -115,6 +130,9 @@ func readInPool(ctx context.Context, m *marshal.Marshaler, readers int, process 
 						return nil // another goroutine has called Terminate
 					}
 					if err := process(msg); err != nil {
+						if msg.Context().Err() != nil {
+							continue // the claim has ended, as in a handover or a seek, and that has cancelled the work
+						}
 						return err // stops the other readers; the next owner gets the message again
 					}
 					if err := c.Commit(msg); err != nil {

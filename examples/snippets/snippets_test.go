@@ -166,6 +166,39 @@ func TestReadLoopSnippetsResumeAtTheFailedMessage(t *testing.T) {
 	}
 }
 
+func TestReadLoopSnippetsGoOnAfterASeekHasCancelledTheirWork(t *testing.T) {
+	type process = func(*marshal.Message) error
+	for name, read := range map[string]func(context.Context, *marshal.Marshaler, process) error{
+		"readOrders": readOrders, "fetchOrders": fetchOrders,
+		"readInPool": func(ctx context.Context, m *marshal.Marshaler, p process) error { return readInPool(ctx, m, 1, p) },
+		"saveOrders": func(ctx context.Context, m *marshal.Marshaler, p process) error {
+			c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{})
+			if err != nil {
+				return err
+			}
+			return saveOrders(ctx, c, p)
+		},
+	} {
+		memnet.SimulateSubtest(t, name, func(t *testing.T) {
+			broker := newBroker(t)
+			m := join(t, broker)
+			testenv.CheckLoopOutlastsASeek(t, broker, "billing", "orders", m.Seek, func(ctx context.Context, work func(context.Context, int64) error) error {
+				return read(ctx, m, withTimeout(func(ctx context.Context, msg *marshal.Message) error { return work(ctx, msg.Offset) }))
+			})
+		})
+	}
+}
+
+func TestTimeoutSnippetStopsALoopThatHangs(t *testing.T) {
+	memnet.Simulate(t, func(t *testing.T) {
+		err := readOrders(t.Context(), join(t, newBroker(t)), withTimeout(func(ctx context.Context, _ *marshal.Message) error {
+			<-ctx.Done()
+			return ctx.Err()
+		}))
+		assert.ErrorIs(t, err, context.DeadlineExceeded)
+	})
+}
+
 func TestWorkerPoolSnippetStopsAtAFailureAndLosesNothing(t *testing.T) {
 	memnet.Simulate(t, func(t *testing.T) {
 		broker := newBroker(t)

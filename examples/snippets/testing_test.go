@@ -120,6 +120,9 @@ func saveOrders(ctx context.Context, c *marshal.Consumer, save func(*marshal.Mes
 				return nil // another goroutine has called Terminate
 			}
 			if err := save(msg); err != nil {
+				if msg.Context().Err() != nil {
+					continue // the claim has ended, as in a handover or a seek, and that has cancelled the work
+				}
 				return err // the message is not committed, so the next owner gets it again
 			}
 			if err := c.Commit(msg); err != nil {

@@ -82,3 +82,27 @@ func RunUntilCommitted(t testing.TB, broker *testutil.Cluster, group string, top
 		}, time.Minute, 50*time.Millisecond, "expected group %s to commit offset %d of %s", group, end, topic)
 	}
 }
+
+// CheckLoopOutlastsASeek runs a loop over a topic with one partition. While the loop works on offset 4, a seek
+// to offset 2 cancels that work. The loop must call work with each message's context and offset, one at a time.
+func CheckLoopOutlastsASeek(t testing.TB, broker *testutil.Cluster, group, topic string,
+	seek func(ctx context.Context, topic string, partition int32, offset int64) error,
+	loop func(ctx context.Context, work func(context.Context, int64) error) error,
+) {
+	t.Helper()
+	var done []int64
+	sought := false
+	RunUntilCommitted(t, broker, group, []string{topic}, func(ctx context.Context) error {
+		return loop(ctx, func(ctx context.Context, offset int64) error {
+			if offset == 4 && !sought {
+				sought = true
+				assert.NoError(t, seek(t.Context(), topic, 0, 2))
+			}
+			if ctx.Err() == nil {
+				done = append(done, offset)
+			}
+			return ctx.Err()
+		})
+	})
+	assert.Equal(t, append(UpTo(4), UpTo(EndOffset(t, broker, topic))[2:]...), done)
+}

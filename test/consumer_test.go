@@ -312,3 +312,23 @@ func TestTwoConsumersOfOneTopic(t *testing.T) {
 		eventually(t, "the remaining member to read the topic that both subscribed to", func() bool { return len(ks[1].offsets("u", 0)) >= 10 })
 	})
 }
+
+func TestNewConsumerSaysToWaitForAConsumerWhoseChannelHasClosed(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnvWith(t, testutil.WithTopic("t", 1))
+		b.produceKeys(0, "a")
+		m := b.marshaler("a")
+		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
+		_, err := m.NewConsumer([]string{"t"}, marshal.ConsumerOptions{})
+		assert.NotContains(t, err.Error(), "Terminate")
+
+		for range c.ConsumeChannel() { // the drain waits for this message
+			terminating(c, true)
+		}
+		_, err = m.NewConsumer([]string{"t"}, marshal.ConsumerOptions{})
+		assert.ErrorIs(t, err, marshal.ErrAlreadyConsuming)
+		assert.ErrorContains(t, err, "call its Terminate and wait")
+		c.Terminate(true)
+		b.consumer(m, marshal.ConsumerOptions{}, "t")
+	})
+}

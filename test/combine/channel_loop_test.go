@@ -19,7 +19,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// loopPlan is a scenario of TestOperatorWhoFollowsWhySkipsNoGoodMessage, generated from a random seed.
+// loopPlan is an application with its own read loop, generated from a random seed.
 //
 // A flush of a single message never hangs, because nothing could tell that from a bad message.
 type loopPlan struct {
@@ -31,8 +31,9 @@ type loopPlan struct {
 	Handling, Gap                time.Duration
 	Messages, HangAt             int
 	InFlush                      bool // the first flush after HangAt hangs, instead of that message
-	HeedsContext                 bool
-	StallTimeout                 time.Duration
+	HeedsContext                 bool // the work ends with the message's context, and the message is committed anyway
+	StallTimeout, DrainTimeout   time.Duration
+	Revoking                     time.Duration // how long OnRevoked takes; 0 for no hooks
 }
 
 func newLoopPlan(seed uint64) loopPlan {
@@ -47,6 +48,7 @@ func newLoopPlan(seed uint64) loopPlan {
 	p.HangAt, p.InFlush = r.IntN(p.Messages), p.FlushSize > 1 && oneIn(r, 3)
 	p.OwnBuffers = p.Readers > 1 && oneIn(r, 3)
 	p.StallTimeout = pick(r, 0, 2*p.FlushEvery+logUniform(r, 2*time.Second, time.Minute))
+	p.Revoking = pick(r, 0, logUniform(r, ms, 3*time.Second))
 	return p
 }
 
@@ -59,7 +61,19 @@ type loopBuffer struct {
 // loopWorker runs a plan's application on one consumer.
 type loopWorker struct {
 	loopPlan
+	t   *testing.T
 	ctx context.Context
+}
+
+// commit checks that a message whose context has ended cannot be committed. The application may have
+// dropped its work.
+func (w loopWorker) commit(msg *marshal.Message) {
+	ended := msg.Context().Err() != nil
+	if err := msg.Commit(); ended {
+		assert.Error(w.t, err, "offset %d of t/%d was committed after its context had ended", msg.Offset, msg.Partition)
+	} else if err != nil {
+		assert.Error(w.t, msg.Context().Err(), "a commit has failed, but its context goes on: %v", err)
+	}
 }
 
 // add buffers a message, and flushes if the buffer is full or msg is nil.
@@ -75,7 +89,7 @@ func (w loopWorker) add(b *loopBuffer, msg *marshal.Message) {
 		<-w.ctx.Done()
 	}
 	for _, m := range b.messages {
-		_ = m.Commit() // this fails if the partition has moved
+		w.commit(m)
 	}
 	b.messages = nil
 }
@@ -98,6 +112,9 @@ func (w loopWorker) take(c *marshal.Consumer, due time.Time) (msg *marshal.Messa
 func (w loopWorker) read(c *marshal.Consumer, b *loopBuffer) {
 	for due := time.Now(); w.ctx.Err() == nil; {
 		switch msg := w.take(c, due); {
+		case msg == nil && c.Terminated():
+			w.add(b, nil)
+			return
 		case msg == nil:
 			w.add(b, nil)
 			due = time.Now().Add(w.FlushEvery)
@@ -107,6 +124,7 @@ func (w loopWorker) read(c *marshal.Consumer, b *loopBuffer) {
 		case w.HeedsContext:
 			select {
 			case <-msg.Context().Done():
+				w.commit(msg)
 			case <-w.ctx.Done():
 			}
 		default:
@@ -115,13 +133,17 @@ func (w loopWorker) read(c *marshal.Consumer, b *loopBuffer) {
 	}
 }
 
-func (w loopWorker) start(t *testing.T, broker *testutil.Cluster, client string, running *sync.WaitGroup) *marshal.Marshaler {
-	logger := logrus.New()
+func (w loopWorker) start(broker *testutil.Cluster, client string, running *sync.WaitGroup) *marshal.Consumer {
+	t, logger := w.t, logrus.New()
 	logger.Out = io.Discard
 	m, err := marshal.NewMarshaler(client, "g", broker.Addrs(), marshal.WithSaramaConfig(memnet.Configure(t, nil)), marshal.WithLogger(logger))
 	must(t, err)
 	t.Cleanup(m.Terminate)
-	c, err := m.NewConsumer([]string{"t"}, marshal.ConsumerOptions{StallTimeout: w.StallTimeout, MaxWait: 5 * time.Second})
+	o := marshal.ConsumerOptions{StallTimeout: w.StallTimeout, DrainTimeout: w.DrainTimeout, MaxWait: 5 * time.Second}
+	if w.Revoking > 0 {
+		o.Hooks = &marshal.ClaimHooks{OnRevoked: func(ctx context.Context, _ *marshal.Claim) error { return sleep(ctx, w.Revoking) }}
+	}
+	c, err := m.NewConsumer([]string{"t"}, o)
 	must(t, err)
 	var b *loopBuffer
 	for range w.Readers {
@@ -131,7 +153,7 @@ func (w loopWorker) start(t *testing.T, broker *testutil.Cluster, client string,
 		running.Add(1)
 		go func(b *loopBuffer) { defer running.Done(); w.read(c, b) }(b)
 	}
-	return m
+	return c
 }
 
 // produce writes the plan's messages, and returns the place of the bad one as in "offset 3 of t/1".
@@ -172,7 +194,7 @@ func playLoopPlan(t *testing.T, seed uint64) {
 	defer stop()
 	var admin *marshal.Admin
 	for i := range p.Workers {
-		admin = loopWorker{p, ctx}.start(t, broker, fmt.Sprint("w", i), &running).Admin()
+		admin = loopWorker{p, t, ctx}.start(broker, fmt.Sprint("w", i), &running).Marshaler().Admin()
 	}
 	time.Sleep(5 * time.Second)
 	produced := make(chan string, 1)
@@ -203,5 +225,46 @@ func playLoopPlan(t *testing.T, seed uint64) {
 	}
 	if p.Workers == 1 && p.FlushSize == 1 && p.StallTimeout == 0 {
 		assert.Contains(t, skipped, bad, "nothing else is in flight for long")
+	}
+}
+
+func TestLoopsCannotCommitAMessageWhoseContextHasEnded(t *testing.T) {
+	for i := range seedsToRun() {
+		seed := *firstSeed + i
+		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			t.Parallel()
+			bubble(t, func(t *testing.T) { endClaimsOfLoops(t, seed) })
+		})
+	}
+}
+
+// endClaimsOfLoops ends claims in random ways while the loops hold messages. loopWorker.commit has the checks.
+func endClaimsOfLoops(t *testing.T, seed uint64) {
+	p, r := newLoopPlan(seed), rand.New(rand.NewPCG(seed, 2))
+	p.HeedsContext, p.InFlush, p.DrainTimeout = true, false, logUniform(r, 10*ms, 5*time.Second)
+	p.Gap = min(p.Gap, 50*ms)
+	t.Logf("%+v", p)
+	broker := testutil.NewCluster(t, testutil.WithTopic("t", int32(p.Partitions)))
+	ctx, stop := context.WithCancel(bg)
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer stop()
+	running.Go(func() { p.produce(t, rand.New(rand.NewPCG(seed, 1)), broker) })
+
+	var workers []*marshal.Consumer
+	for i := range 8 {
+		if len(workers) == 0 || oneIn(r, 3) {
+			workers = append(workers, loopWorker{p, t, ctx}.start(broker, fmt.Sprint("w", i), &running))
+		} else if oneIn(r, 3) {
+			must(t, workers[0].Seek(ctx, "t", int32(r.IntN(p.Partitions)), 0))
+		} else {
+			workers[0].Terminate(oneIn(r, 2))
+			workers[0].Marshaler().Terminate()
+			workers = workers[1:]
+		}
+		time.Sleep(logUniform(r, 100*ms, 10*time.Second))
+	}
+	for _, c := range workers {
+		c.Terminate(true)
 	}
 }

@@ -1,0 +1,76 @@
+package test
+
+import (
+	"context"
+	"io"
+	"runtime/pprof"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+// The profile marks a goroutine as leaked if nothing else refers to its channel. Waking it is then fatal.
+func TestMessageContextEndsAfterTheGoroutineLeakProfile(t *testing.T) {
+	profile := pprof.Lookup("goroutineleak")
+	if profile == nil {
+		t.Skip("the goroutineleak profile needs Go 1.27")
+	}
+	for name, commit := range map[string]bool{"committed": true, "uncommitted": false} {
+		simulateSubtest(t, name, func(t *testing.T) {
+			b := newEnvWith(t, testutil.WithTopic("t", 1))
+			b.produceKeys(0, "a")
+			c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
+			msg := fetchUncommitted(t, c, 1)[0]
+			if commit {
+				require.NoError(t, msg.Commit())
+			}
+			var waiter sync.WaitGroup
+			waiter.Go(func() { <-msg.Context().Done() })
+			synctest.Wait()
+			require.NoError(t, profile.WriteTo(io.Discard, 1))
+			assert.True(t, c.Terminate(true))
+			waiter.Wait()
+		})
+	}
+}
+
+func TestContextsAndCommitsOfAClaimEndWhenItsOnRevokedReturns(t *testing.T) {
+	for name, release := range map[string]bool{"released": true, "kept": false} {
+		simulateSubtest(t, name, func(t *testing.T) {
+			b := newEnvWith(t, testutil.WithTopic("t", 2))
+			b.produceKeys(0, "a", "b")
+			b.produceKeys(1, "a", "b")
+			script, o := scriptHooks(t, marshal.ConsumerOptions{})
+			m := b.marshaler("a")
+			c := b.consumer(m, o, "t")
+			script.pass("OnAssigned")
+			script.pass("OnAssigned")
+			held := map[int32][]*marshal.Message{}
+			for _, msg := range fetchUncommitted(t, c, 4) {
+				held[msg.Partition] = append(held[msg.Partition], msg)
+			}
+
+			confirmed := terminating(c, release)
+			for _, hook := range []*hookCall{script.expect("OnRevoked"), script.expect("OnRevoked")} {
+				flushed, late := held[hook.Partition][0], held[hook.Partition][1]
+				assert.NoError(t, flushed.Context().Err())
+				assert.NoError(t, flushed.Commit())
+				hook.result <- nil
+				time.Sleep(100 * time.Millisecond)
+				require.Error(t, late.Context().Err())
+				assert.Equal(t, context.Cause(late.Context()), late.Commit())
+			}
+			assert.True(t, awaitValue(t, confirmed, "Terminate"))
+			for p := range int32(2) {
+				assert.EqualValues(t, 1, partitionState(m, "t", p).Next)
+			}
+		})
+	}
+}

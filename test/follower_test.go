@@ -2,9 +2,11 @@ package test
 
 import (
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -90,6 +92,31 @@ func (n *followerEnv) read(t *testing.T, rack string) (*marshal.Consumer, *colle
 	config.RackID = rack
 	c := n.consumer(n.marshaler("a", marshal.WithSaramaConfig(config)), marshal.ConsumerOptions{MaxWait: 20 * time.Millisecond, RetryBackoffMax: 50 * time.Millisecond}, "t")
 	return c, collect(t, c)
+}
+
+func TestFollowerThatLagsDropsNoFinishedRanges(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		n := newFollowerEnv(t)
+		n.ProduceNumbered("t", 1, 0, 10)
+		o := withRanges(false)
+		former := n.consumer(n.marshaler("former"), o, "t")
+		commitExcept(t, former, 10, 2, 6)
+		require.True(t, former.Terminate(true))
+
+		var lagging atomic.Bool
+		lagging.Store(true)
+		n.OnFetch("t", 0, func(p *kmsg.FetchResponseTopicPartition) {
+			if p.PreferredReadReplica >= 0 {
+				p.LastStableOffset = 2 // a transaction is open
+			} else if lagging.Swap(false) {
+				p.HighWatermark, p.LastStableOffset, p.RecordBatches = 2, 2, nil
+			}
+		})
+		config := n.Config("a")
+		config.RackID, o.IsolationLevel = "here", sarama.ReadCommitted
+		assert.Equal(t, []int64{2, 6}, n.remaining(n.consumer(n.marshaler("a", marshal.WithSaramaConfig(config)), o, "t")))
+		assert.Positive(t, n.fetches(n.replica))
+	})
 }
 
 func TestFollowerFetchUsesThePreferredReadReplica(t *testing.T) {

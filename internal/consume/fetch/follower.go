@@ -23,7 +23,8 @@ const (
 type following struct {
 	replica   int32
 	until     time.Duration // Mono
-	leaderEnd int64         // the end of the partition at the time of the redirect
+	leaderEnd int64         // the readable end of the partition at the time of the redirect
+	watermark int64         // its high watermark at that time
 }
 
 // at reports whether the redirect is to broker.
@@ -56,7 +57,7 @@ func (b *broker) redirect(a *requestPart, part *kafka.FetchedPart) {
 	defer f.mu.Unlock()
 	now := f.config.Clock.Mono()
 	if s.broker == b && s.epoch == a.epoch && s.replica(now) == kafka.Leader {
-		s.following = following{replica: part.PreferredReplica, until: now + followFor, leaderEnd: f.readableEnd(part)}
+		s.following = following{replica: part.PreferredReplica, until: now + followFor, leaderEnd: f.readableEnd(part), watermark: part.HighWatermark}
 		f.assign(a.p)
 	}
 }

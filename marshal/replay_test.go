@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"sync"
@@ -185,6 +186,62 @@ func TestReplayReportsMessagesOfATruncatedOrRecreatedTopic(t *testing.T) {
 		letters := s.export("-key b")
 		require.Len(t, letters, 1)
 		assert.Equal(t, "bug", string(letters[0].Value))
+	})
+}
+
+func TestReplayOfAForwardersDeadLetterIsNotSupersededByAnAbortedRecord(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := &fleet{t, testutil.NewCluster(t, testutil.WithTopic("orders", 1), testutil.WithTopic("dead", 1))}
+		s := &deadLetterGroup{fleet: f}
+		s.produce("aborted=bug open=bug committed=bug")
+		producer := f.transactor()
+		defer producer.Close()
+		begin := func(key string) {
+			require.NoError(t, producer.BeginTransaction())
+			require.NoError(t, producer.ProduceSync(timeoutContext(t), &kgo.Record{Topic: "orders", Key: []byte(key)}).FirstErr())
+		}
+		begin("aborted")
+		require.NoError(t, producer.EndTransaction(timeoutContext(t), kgo.TryAbort))
+		begin("committed")
+		require.NoError(t, producer.EndTransaction(timeoutContext(t), kgo.TryCommit))
+		begin("open")
+		start := func() *forwarder {
+			return f.forward(func(w http.ResponseWriter, r *http.Request) {
+				if r.ContentLength > 0 && r.Header.Get("Marshal-Replay") == "" {
+					w.WriteHeader(http.StatusUnprocessableEntity)
+				}
+			}, "-dead-letter-topic", "dead")
+		}
+		w := start()
+		f.waitFor("the dead letters", func() bool { return f.endOffset("dead") == 3 })
+		require.Zero(t, w.stop())
+		assert.Regexp(t, `(?s)1 superseded of 3 .*offset 2 +offset 5`, s.succeeds("deadletters -superseded"), "the group is stopped")
+
+		start()
+		time.Sleep(time.Second)
+		assert.Regexp(t, `"handled":2,.*"omitted":1,`, s.succeeds("replay -no-superseded -o json"))
+	})
+}
+
+// The group reads uncommitted records.
+func TestReplayComparesWhatTheGroupHasReadOfTransactions(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s.produce("before=bug")
+		producer := s.transactor()
+		defer producer.Close()
+		begin := func(key string) {
+			require.NoError(t, producer.BeginTransaction())
+			require.NoError(t, producer.ProduceSync(timeoutContext(t), &kgo.Record{Topic: "orders", Key: []byte(key), Value: []byte("bug")}).FirstErr())
+		}
+		begin("aborted")
+		require.NoError(t, producer.EndTransaction(timeoutContext(t), kgo.TryAbort))
+		begin("open")
+		s.produce("before=ok behind=bug behind=ok")
+		s.waitForCommit(7)
+		s.fixed.Store(true)
+		assert.Regexp(t, `"handled":2,.*"omitted":2,`, s.succeeds("replay -no-superseded -o json"))
+		assert.Equal(t, []int64{1, 3}, s.takeReplayed())
 	})
 }
 

@@ -97,6 +97,10 @@ func (p *Plan) AddMessage(key lease.Key, offset int64) {
 // A message is superseded if its partition has a later one with the same key that is not itself a
 // waiting dead letter. The committed offset does not matter: the group may handle the later message
 // at any moment before the replay reaches the earlier one.
+//
+// A record of a transaction supersedes only if that is known to have committed. The group's isolation
+// level is not recorded, and leaving a message out for one that the group never gets would lose it.
+// The selected messages may be such records themselves, unless readCommitted is set.
 func (p *Plan) Compare(ctx context.Context, client *kafka.Client, readCommitted bool) error {
 	byKey := map[lease.Key][]*entry{}
 	for i := range p.entries {
@@ -135,6 +139,7 @@ func (p *Plan) comparePartition(ctx context.Context, client *kafka.Client, span 
 	span = measured[0]
 	span.From = max(span.From, entries[0].Offset)
 	c := comparison{key: entries[0].Key, waiting: p.waiting, ahead: entries, latest: map[uint64][]*entry{}}
+	span.VisitUncommitted = c.find
 	return reader.Scan(ctx, client, span, c.visit)
 }
 
@@ -146,32 +151,42 @@ type comparison struct {
 	latest  map[uint64][]*entry // found and not superseded so far, by the hash of their key
 }
 
-// visit reports whether later messages can still make a difference.
+// visit lets m supersede the earlier messages of its key, and then calls find.
 func (c *comparison) visit(m *sarama.ConsumerMessage) bool {
-	matches := func(fingerprint uint64) bool {
-		return fingerprint == extension.Fingerprint(max(m.Timestamp.UnixMilli(), -1), m.Key, m.Value)
-	}
-	hash := extension.Fingerprint(0, m.Key, nil)
+	hash := keyHash(m)
 	if earlier := c.latest[hash]; earlier != nil && m.Key != nil {
-		if fingerprint, ok := c.waiting[position{c.key, m.Offset}]; !ok || !matches(fingerprint) {
+		if fingerprint, ok := c.waiting[position{c.key, m.Offset}]; !ok || fingerprint != fingerprintOf(m) {
 			for _, e := range earlier {
 				e.supersededBy = m.Offset
 			}
 			delete(c.latest, hash)
 		}
 	}
+	return c.find(m)
+}
+
+// find compares m with the entries at its offset. It reports whether later messages can still make a
+// difference.
+func (c *comparison) find(m *sarama.ConsumerMessage) bool {
 	for ; len(c.ahead) > 0 && c.ahead[0].Offset <= m.Offset; c.ahead = c.ahead[1:] {
 		switch e := c.ahead[0]; {
 		case e.Offset < m.Offset:
-		case e.Fingerprint != 0 && !matches(e.Fingerprint):
+		case e.Fingerprint != 0 && e.Fingerprint != fingerprintOf(m):
 			e.outcome = extension.ReplayDiffers
 		default:
 			if e.outcome = extension.ReplayPending; m.Key != nil {
+				hash := keyHash(m)
 				c.latest[hash] = append(c.latest[hash], e)
 			}
 		}
 	}
 	return len(c.ahead) > 0 || len(c.latest) > 0
+}
+
+func keyHash(m *sarama.ConsumerMessage) uint64 { return extension.Fingerprint(0, m.Key, nil) }
+
+func fingerprintOf(m *sarama.ConsumerMessage) uint64 {
+	return extension.Fingerprint(max(m.Timestamp.UnixMilli(), -1), m.Key, m.Value)
 }
 
 // Request is a Plan, divided into what the owners are asked for and the rest.

@@ -77,6 +77,12 @@ func (r *Reader) NextBatch() (n int, ok bool) {
 	}
 }
 
+// Transactional reports whether the current batch belongs to a transaction.
+func (r *Reader) Transactional() bool { return r.attrs&attrTransactional != 0 }
+
+// Aborted reports whether the current batch belongs to one of the transactions in Options.Aborted.
+func (r *Reader) Aborted() bool { return r.Transactional() && r.txns.aborted(r.producer) }
+
 // take removes the next batch from the input. It returns an empty one at the end.
 func (r *Reader) take() (b []byte, err error) {
 	if len(r.o.Leading) > 0 {

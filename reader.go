@@ -261,10 +261,11 @@ func (r *Reader) Offset() int64 {
 
 // Lag returns the number of offsets between the Reader and the last known end of the partition. It
 // does no I/O, and returns 0 until a read has fetched from the current offset, and after Close.
-// With ReadCommitted, the end is the last stable offset.
+// With ReadCommitted, the end is the last stable offset; [Reader.Stats] also counts what lies beyond.
 func (r *Reader) Lag() int64 {
 	r.mustBeReal()
-	return r.source.Lag()
+	lag, _ := r.source.Lag()
+	return lag
 }
 
 // ReadLag is like [Reader.Lag], but asks the broker, so it also works before the first read. After
@@ -282,8 +283,9 @@ func (r *Reader) ReadLag(ctx context.Context) (int64, error) {
 func (r *Reader) Stats() ReaderStats {
 	r.mustBeReal()
 	s := r.counters.reset()
+	_, lag := r.source.Lag()
 	return ReaderStats{
-		Topic: r.config.Topic, Partition: r.config.Partition, Offset: r.Offset(), Lag: r.Lag(),
+		Topic: r.config.Topic, Partition: r.config.Partition, Offset: r.Offset(), Lag: lag,
 		Dials: s.Dials, Fetches: s.Fetches, Messages: s.Messages, Bytes: s.Bytes, Timeouts: s.Timeouts, Errors: s.Errors,
 		DialTime: s.DialTime, WaitTime: s.WaitTime, ReadTime: s.ReadTime, FetchBytes: s.FetchBytes, FetchMessages: s.FetchMessages,
 	}

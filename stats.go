@@ -51,14 +51,18 @@ type DurationBucket struct {
 }
 
 // PartitionStats is a snapshot of one partition.
+//
+// End, Lag, Unfinished and LagTime include the messages that wait behind an open transaction, as
+// [Admin.State] does. With ReadCommitted, [Consumer.Lag] and [Consumer.ReadLag] leave those out, so use
+// ReadLag to decide whether there is anything left to read.
 type PartitionStats struct {
 	Topic         string
 	Partition     int32
 	Token         int64         // the claim's fencing token
 	Position      int64         // the lowest offset that the application has not committed
 	Committed     int64         // the offset last committed to Kafka under this claim, or -1
-	End           int64         // the end offset (last stable with ReadCommitted), or -1 if unknown or outdated
-	Lag           int64         // see Consumer.Lag; -1 if End is
+	End           int64         // the end offset (the high watermark), or -1 if unknown or outdated
+	Lag           int64         // like Consumer.Lag, but up to End; -1 if End is
 	Paused        bool          // Consumer.Pause or a group-wide pause has stopped delivery and fetching
 	InFlight      int           // messages delivered and not committed
 	BufferedBytes int           // decompressed size of the batches not yet fully delivered; under Run, plus unfinished messages
@@ -69,7 +73,7 @@ type PartitionStats struct {
 	// LagTime is the age of the message at Position: 0 if the consumer has caught up, and -1 if that is
 	// unknown. It counts from the message's timestamp, to about a second, or from when it was fetched if
 	// the timestamp is missing or in the future. For a message that has not been fetched, as in a paused
-	// partition, it is an estimate that can be too low.
+	// partition or behind an open transaction, it is an estimate that can be too low.
 	LagTime time.Duration
 }
 
@@ -78,7 +82,7 @@ type ReaderStats struct {
 	Topic     string
 	Partition int
 	Offset    int64 // see Reader.Offset
-	Lag       int64 // see Reader.Lag
+	Lag       int64 // Reader.Lag, plus the offsets that wait behind an open transaction
 
 	// These count the same as in [Stats], but only since the previous call.
 	Dials, Fetches, Messages, Bytes, Timeouts, Errors int64

@@ -3,6 +3,7 @@ package main
 import (
 	"encoding/json"
 	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -197,11 +198,11 @@ func TestWhyExplainsThatAForwarderWaitsForAnOpenTransaction(t *testing.T) {
 				require.NoError(t, producer.EndTransaction(timeoutContext(t), kgo.TryAbort)) // offsets 20 and 21
 				begin()
 				var posted atomic.Int32
-				f.forward(func(_ http.ResponseWriter, r *http.Request) {
+				w := f.forward(func(_ http.ResponseWriter, r *http.Request) {
 					if posted.Add(1); busy && r.Header.Get("Marshal-Partition") == "1" && r.Header.Get("Marshal-Offset") == "19" {
 						time.Sleep(25 * time.Second)
 					}
-				})
+				}, "-listen", "127.0.0.1:0", "-o", "json")
 				why := func() string {
 					_, out, _ := f.command("why", "-group", "orders", "-topic", "orders", "-partition", "0")
 					return out
@@ -209,6 +210,10 @@ func TestWhyExplainsThatAForwarderWaitsForAnOpenTransaction(t *testing.T) {
 				time.Sleep(20 * time.Second)
 				assert.Regexp(t, `(?s)ERROR stuck.*behind an open transaction that begins at offset 22.*producer commits or aborts`, why())
 				assert.EqualValues(t, 120, posted.Load())
+				lag := map[bool]string{false: "1", true: "2"}[busy]
+				assert.Contains(t, w.log(), `"lag":`+lag+",")
+				_, metrics := get(t, regexp.MustCompile(`"address":"([^"]+)"`).FindStringSubmatch(w.log())[1], "/metrics")
+				assert.Regexp(t, `(?s)\nmarshal_lag_messages\S* `+lag+`\n.*\nmarshal_unfinished_messages\S* `+lag+`\n`, metrics)
 
 				require.NoError(t, producer.EndTransaction(timeoutContext(t), kgo.TryAbort))
 				time.Sleep(10 * time.Second)

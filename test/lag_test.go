@@ -110,6 +110,104 @@ func TestLagWithReadCommittedExcludesAnOpenTransaction(t *testing.T) {
 	})
 }
 
+func TestStatsCountTheMessagesBehindAnOpenTransaction(t *testing.T) {
+	for name, test := range map[string]struct{ early, paused, exactlyOnce, abort bool }{
+		"commit":                   {},
+		"abort":                    {abort: true},
+		"opened before the worker": {early: true},
+		"paused":                   {paused: true},
+		"exactly once":             {exactlyOnce: true},
+	} {
+		simulateSubtest(t, name, func(t *testing.T) {
+			b := newEnv(t)
+			b.CreateFilled("t", 10)
+			x := b.begin("x")
+			open := func() {
+				x.write("t", 0, "open")
+				_, err := b.Fill("t", 0, 100, 10)
+				require.NoError(t, err)
+			}
+			if test.early {
+				open()
+			}
+			o := marshal.ConsumerOptions{IsolationLevel: sarama.ReadCommitted, LagInterval: time.Second, StallTimeout: 2 * time.Second}
+			if test.exactlyOnce {
+				o.IsolationLevel, o.ExactlyOnce = sarama.ReadUncommitted, true
+			}
+			m := b.marshaler("a")
+			c := b.consumer(m, o, "t")
+			ctx, cancel := context.WithCancel(t.Context())
+			var running sync.WaitGroup
+			defer running.Wait()
+			defer cancel()
+			running.Go(func() {
+				assert.NoError(t, c.Run(ctx, func(context.Context, *marshal.Message) error { return nil }, marshal.RunOptions{}))
+			})
+			eventually(t, "the stable messages", func() bool { at, _ := c.Position("t", 0); return at == 10 })
+			if test.paused {
+				c.Pause("t", 0)
+				time.Sleep(time.Second) // for the fetch in flight
+			}
+			if !test.early {
+				open()
+			}
+			time.Sleep(5 * time.Second)
+			p, state := c.Stats().Partitions[0], m.State()
+			assert.Equal(t, []int64{10, 111, 101, 101}, []int64{p.Position, p.End, p.Lag, p.Unfinished})
+			assert.InDelta(t, 4.5, p.LagTime.Seconds(), 1.5)
+			assert.EqualValues(t, 101, state.Keys[0].Unfinished)
+			lag, err := c.ReadLag(ctx)
+			require.NoError(t, err)
+			assert.Zero(t, lag)
+			assert.Zero(t, c.Lag())
+			assert.NoError(t, c.Healthy())
+			assert.Zero(t, state.Keys[0].Stalled)
+
+			x.end(kgo.TransactionEndTry(!test.abort))
+			c.Resume("t", 0)
+			eventually(t, "no lag", func() bool {
+				p := c.Stats().Partitions[0]
+				return p.End == 112 && p.Lag == 0 && p.Unfinished == 0 && p.LagTime == 0
+			})
+		})
+	}
+}
+
+func TestStatsKnowTheEndOfAPausedPartitionThatIsPastTheLastStableOffset(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 1)
+		x := b.begin("x")
+		defer x.abort()
+		x.write("t", 0, "1", "2")
+		b.SetOffset("t", 0, 2)
+		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{IsolationLevel: sarama.ReadCommitted, LagInterval: time.Second}, "t")
+		eventually(t, "a fetch", func() bool { return c.Stats().Fetches > 0 })
+		c.Pause("t", 0)
+		time.Sleep(time.Second)
+		x.write("t", 0, "3")
+		time.Sleep(4 * time.Second)
+		p := c.Stats().Partitions[0]
+		assert.Equal(t, []int64{4, 2, 2}, []int64{p.End, p.Lag, p.Unfinished})
+	})
+}
+
+func TestReaderStatsCountTheMessagesBehindAnOpenTransaction(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 1)
+		x := b.begin("x")
+		defer x.abort()
+		x.write("t", 0, "1", "2")
+		r := b.reader(marshal.ReaderConfig{Topic: "t", IsolationLevel: sarama.ReadCommitted})
+		_, err := r.ReadMessage(within(t, patience))
+		require.NoError(t, err)
+		lag, err := r.ReadLag(within(t, patience))
+		require.NoError(t, err)
+		assert.Equal(t, []int64{0, 0, 2}, []int64{lag, r.Lag(), r.Stats().Lag})
+	})
+}
+
 func TestGetCurrentLoadCountsPartitions(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t, "t", "u")

@@ -33,17 +33,18 @@ func (p *Partition) noteTimes(b *Batch) {
 
 // noteEnd records when messages that are not fetched yet were first seen. The caller holds p.mu.
 func (p *Partition) noteEnd() {
-	if p.logEnd > p.next && p.backlog.unfetchedEnd <= p.next {
-		p.backlog.unfetchedEnd, p.backlog.unfetchedAt = p.logEnd, p.endAt.UnixMilli()
+	if p.watermark > p.next && p.backlog.unfetchedEnd <= p.next {
+		p.backlog.unfetchedEnd, p.backlog.unfetchedAt = p.watermark, p.endAt.UnixMilli()
 	}
 }
 
 // Backlog returns the number of unfinished messages and the age of the oldest. Both are 0 if there is
-// none, and -1 if they are unknown.
+// none, and -1 if they are unknown. It counts the messages behind an open transaction.
 func (p *Partition) Backlog(now time.Time) (unfinished int64, age time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	end, position := p.knownEnd(), p.win.Position()
+	_, end := p.knownEnds()
+	position := p.win.Position()
 	if unfinished = p.lagTo(end); unfinished > 0 && !p.outOfRange {
 		unfinished = p.win.Unfinished(end)
 	}

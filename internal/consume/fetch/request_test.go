@@ -47,7 +47,7 @@ func TestPartitionMissingFromAResponseIsBehindIfItsEndOffsetIsAhead(t *testing.T
 		r.advanced = true // the response had records for another partition
 		b.handleEmpty(r, &kafka.FetchResponse{})
 		b.release(longPoll, r, nil)
-		p.setEnd(0, end)
+		p.setEnd(0, end, end)
 
 		r, _ = b.pick(longPoll, nil)
 		assert.Equal(t, end > 0, r.parts[0].reserved > 0, "the end offset is %d", end)

@@ -1,6 +1,7 @@
 package fetch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -159,24 +160,32 @@ func (f *Fetcher) ReadEnds(ctx context.Context, parts []*Partition, failed *prob
 	if len(parts) == 0 {
 		return nil
 	}
-	newest := sarama.OffsetNewest
-	if f.config.ReadCommitted {
-		newest = kafka.LastStable
-	}
-	queries := make([]kafka.OffsetQuery, 0, 2*len(parts))
+	bounds := f.bounds()
+	queries := make([]kafka.OffsetQuery, 0, len(bounds)*len(parts))
 	for _, p := range parts {
-		queries = append(queries, kafka.OffsetQuery{Topic: p.topic, Partition: p.id, At: sarama.OffsetOldest},
-			kafka.OffsetQuery{Topic: p.topic, Partition: p.id, At: newest})
+		for _, at := range bounds {
+			queries = append(queries, kafka.OffsetQuery{Topic: p.topic, Partition: p.id, At: at})
+		}
 	}
 	offsets := f.config.Client.Offsets(ctx, queries)
 	for i, p := range parts {
-		first, end := offsets[2*i], offsets[2*i+1]
-		failed.Add(p.topic, p.id, first.Err)
-		failed.Add(p.topic, p.id, end.Err)
-		if first.Err == nil && end.Err == nil {
-			p.setEnd(first.Offset, end.Offset)
+		own := offsets[i*len(bounds):]
+		first, watermark, end := own[0], own[1], own[len(bounds)-1]
+		err := cmp.Or(first.Err, watermark.Err, end.Err)
+		failed.Add(p.topic, p.id, err)
+		if err == nil {
+			p.setEnd(first.Offset, end.Offset, watermark.Offset)
 			reported = append(reported, p)
 		}
 	}
 	return reported
+}
+
+// bounds returns what to ask ListOffsets for: a partition's start, its high watermark, and its
+// readable end if that can differ.
+func (f *Fetcher) bounds() []int64 {
+	if f.config.ReadCommitted {
+		return []int64{sarama.OffsetOldest, sarama.OffsetNewest, kafka.LastStable}
+	}
+	return []int64{sarama.OffsetOldest, sarama.OffsetNewest}
 }

@@ -200,14 +200,16 @@ func (r *Reader[M]) Offset() int64 {
 	return r.offset
 }
 
-// Lag returns the distance to the last known end, or 0 if nothing is being fetched.
-func (r *Reader[M]) Lag() int64 {
+// Lag returns the distances to the last known readable end and high watermark, or 0 if nothing is
+// being fetched.
+func (r *Reader[M]) Lag() (readable, full int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !r.stream.fetching() {
-		return 0
+		return 0, 0
 	}
-	return max(r.stream.buffer.Status().LastLag, 0)
+	status := r.stream.buffer.Status()
+	return max(status.LastLag, 0), max(status.LastFullLag, 0)
 }
 
 // ReadLag asks the broker for the distance to the end.

@@ -155,7 +155,7 @@ func TestStatsCountTheMessagesBehindAnOpenTransaction(t *testing.T) {
 			p, state := c.Stats().Partitions[0], m.State()
 			assert.Equal(t, []int64{10, 111, 101, 101}, []int64{p.Position, p.End, p.Lag, p.Unfinished})
 			assert.InDelta(t, 4.5, p.LagTime.Seconds(), 1.5)
-			assert.EqualValues(t, 101, state.Keys[0].Unfinished)
+			assert.Equal(t, []int64{101, 101}, []int64{state.Instances[0].Lag, state.Keys[0].Unfinished})
 			lag, err := c.ReadLag(ctx)
 			require.NoError(t, err)
 			assert.Zero(t, lag)

@@ -462,6 +462,11 @@ func TestManualClaimOfAWholeTopicReportsTheStartOfAnAddedPartition(t *testing.T)
 		for name, offset := range map[string]func() int64{
 			"GetPartitionClaim":     func() int64 { return m.GetPartitionClaim("t", last).LastOffset },
 			"GetLastPartitionClaim": func() int64 { return m.GetLastPartitionClaim("t", last).LastOffset },
+			"GetPartitionOffsets": func() int64 {
+				o, err := m.GetPartitionOffsets("t", last)
+				require.NoError(t, err)
+				return o.Current
+			},
 		} {
 			add()
 			assert.EqualValues(t, 0, offset(), name)
@@ -472,10 +477,6 @@ func TestManualClaimOfAWholeTopicReportsTheStartOfAnAddedPartition(t *testing.T)
 			require.NoError(t, m.CommitOffsets("t", last, 7))
 			assert.EqualValues(t, 7, offset(), name)
 		}
-		add()
-		o, err := m.GetPartitionOffsets("t", last)
-		require.NoError(t, err)
-		assert.Zero(t, o.Current)
 		add()
 		assert.NoError(t, m.Heartbeat("t", last, 5))
 

@@ -1,12 +1,13 @@
 package test
 
 import (
+	"bytes"
 	"context"
 	"io"
+	"regexp"
 	"runtime/pprof"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -16,24 +17,29 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// The profile marks a goroutine as leaked if nothing else refers to its channel. Waking it is then fatal.
+// The profile marks a goroutine as leaked if nothing else refers to its channel. Waking it is then fatal. The
+// profile ignores channels on the fake clock, so this test uses the real one.
 func TestMessageContextEndsAfterTheGoroutineLeakProfile(t *testing.T) {
 	profile := pprof.Lookup("goroutineleak")
 	if profile == nil {
 		t.Skip("the goroutineleak profile needs Go 1.27")
 	}
 	for name, commit := range map[string]bool{"committed": true, "uncommitted": false} {
-		simulateSubtest(t, name, func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			b := newEnvWith(t, testutil.WithTopic("t", 1))
 			b.produceKeys(0, "a")
-			c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
+			c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "t")
 			msg := fetchUncommitted(t, c, 1)[0]
 			if commit {
 				require.NoError(t, msg.Commit())
 			}
 			var waiter sync.WaitGroup
 			waiter.Go(func() { <-msg.Context().Done() })
-			synctest.Wait()
+			waiting := regexp.MustCompile(`\[chan receive.*\n.*TestMessageContextEndsAfterTheGoroutineLeakProfile\.func\d+\.\d`)
+			require.Eventually(t, func() bool {
+				var stacks bytes.Buffer
+				return pprof.Lookup("goroutine").WriteTo(&stacks, 2) == nil && waiting.Match(stacks.Bytes())
+			}, patience, 10*time.Millisecond)
 			require.NoError(t, profile.WriteTo(io.Discard, 1))
 			assert.True(t, c.Terminate(true))
 			waiter.Wait()

@@ -1,15 +1,19 @@
 package test
 
 import (
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/IBM/sarama"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -47,4 +51,36 @@ func TestCommitOffsetsNeverMovesKafkasOffsetBackAfterAnOutage(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestLookupsOfDeletedTopicsDoNotHoldUpOtherCalls(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		const deleted, healthy, roundTrip = 150, 50, 100 * time.Millisecond
+		b := newEnv(t, "t")
+		m := b.marshaler("a", marshal.WithSaramaConfig(b.NewLink(testenv.Gigabit, roundTrip).Config("a")))
+		var callers sync.WaitGroup
+		for i := range deleted {
+			require.NoError(t, b.CreateTopic(fmt.Sprint("old", i), 1, nil))
+			callers.Go(func() { assert.Equal(t, 1, m.Partitions(fmt.Sprint("old", i))) })
+		}
+		callers.Wait()
+		for i := range deleted {
+			require.NoError(t, b.DeleteTopic(fmt.Sprint("old", i)))
+		}
+		began := time.Now()
+		for i := range deleted {
+			callers.Go(func() {
+				_, err := m.GetPartitionOffsets(fmt.Sprint("old", i), 0)
+				assert.ErrorIs(t, err, sarama.ErrUnknownTopicOrPartition)
+			})
+		}
+		for range healthy {
+			callers.Go(func() {
+				_, err := m.GetPartitionOffsets("t", 0)
+				assert.NoError(t, err)
+			})
+		}
+		callers.Wait()
+		assert.Less(t, time.Since(began), 20*roundTrip)
+	})
 }

@@ -211,3 +211,84 @@ func TestCommitStaysBelowKafkasLimitForABatch(t *testing.T) {
 		assert.Equal(t, commits, stored)
 	})
 }
+
+// manyTopics creates topics, and has the client cache them.
+func (k faultyCluster) manyTopics(t *testing.T, n int) (names []string) {
+	for i := range n {
+		names = append(names, fmt.Sprint("many-", i))
+		require.NoError(t, k.CreateTopic(names[i], 1, nil))
+	}
+	_, err := k.client.Topics(t.Context(), names...)
+	require.NoError(t, err)
+	return names
+}
+
+func TestMergedLookupDoesNotWaitForTheLeaderOfADeletedTopic(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		k := newFaultyCluster(t, 1)
+		deleted := k.manyTopics(t, 2*parallelCalls)
+		for _, name := range deleted {
+			require.NoError(t, k.DeleteTopic(name))
+		}
+		k.wire.delay(t, kmsg.Fetch, 0, time.Hour)
+		var callers sync.WaitGroup
+		for _, name := range deleted {
+			callers.Go(func() {
+				_, err := k.client.Topics(k.merged(t, time.Second), name)
+				assert.ErrorIs(t, err, context.DeadlineExceeded, "an unconfirmed deletion must not be believed")
+			})
+		}
+		synctest.Wait()
+		_, err := k.client.Topics(k.merged(t, time.Millisecond), "t")
+		assert.NoError(t, err)
+		callers.Wait()
+	})
+}
+
+func TestLeaderConfirmsManyDeletionsWithOneRequest(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		k := newFaultyCluster(t, 1)
+		names := k.manyTopics(t, 4*minSessionPartitions)
+		for i := 0; i < len(names); i += 2 {
+			require.NoError(t, k.DeleteTopic(names[i]))
+		}
+		control(k.Cluster, kmsg.Metadata, func(req kmsg.Request) kmsg.Response { // it knows none of the topics
+			resp := req.ResponseKind().(*kmsg.MetadataResponse)
+			for _, asked := range req.(*kmsg.MetadataRequest).Topics {
+				resp.Topics = append(resp.Topics, kmsg.MetadataResponseTopic{Topic: asked.Topic, ErrorCode: int16(sarama.ErrUnknownTopicOrPartition)})
+			}
+			return resp
+		})
+		const latency = 100 * time.Millisecond
+		k.wire.delay(t, kmsg.Fetch, 0, latency)
+		var callers sync.WaitGroup
+		for i, name := range names {
+			callers.Go(func() {
+				topics, err := k.client.Topics(k.merged(t, 5*latency), name)
+				assert.NoError(t, err)
+				if i%2 == 0 {
+					assert.ErrorIs(t, topics[name].Err, ErrUnknownTopic)
+				} else {
+					assert.Len(t, topics[name].Partitions, 1, "the leader still serves %s", name)
+				}
+			})
+			synctest.Wait()
+		}
+		callers.Wait()
+	})
+}
+
+func TestMergedOffsetLookupDoesNotWaitForSearchesByTime(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		k := newFaultyCluster(t, 1)
+		k.wire.delay(t, kmsg.ListOffsets, 0, 100*time.Millisecond)
+		var callers sync.WaitGroup
+		for at := int64(40); at >= sarama.OffsetNewest; at-- {
+			callers.Go(func() {
+				assert.NoError(t, k.client.Offsets(k.merged(t, 2*time.Second), []OffsetQuery{{Topic: "t", At: at}})[0].Err)
+			})
+			synctest.Wait()
+		}
+		callers.Wait()
+	})
+}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kafka-marshal/marshal/internal/consume/reader"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 )
@@ -53,6 +54,7 @@ func (d *Discard) Execute(ctx context.Context) error {
 			r := waiting[i]
 			if v.Log.Extension().Replays().Discarded(r) {
 				d.Discarded, waiting = d.Discarded+r.Count, slices.Delete(waiting, i, i+1)
+				reader.ReportProgress(ctx)
 				continue
 			}
 			i++

@@ -126,6 +126,7 @@ func (p *Plan) Compare(ctx context.Context, client *kafka.Client, readCommitted 
 		for _, e := range entries {
 			e.compared = true
 		}
+		reader.ReportProgress(ctx) // an empty partition or a deleted topic takes no fetch
 	}
 	return nil
 }

@@ -157,21 +157,24 @@ func reach(ctx context.Context, name string, brokers []string, set settings, top
 }
 
 // logFileProblems logs the warnings about the properties file that c comes from, if any. It returns
-// a configuration that also logs each new reason why the file's certificates cannot be renewed.
+// a configuration that also logs each new reason why the file's certificates or login cannot be renewed.
 func logFileProblems(c *sarama.Config, log logrus.FieldLogger) *sarama.Config {
 	file := kafka.FileSettingsOf(c)
 	for _, warning := range slices.Concat(file.Typos, file.Warnings) {
 		log.Warn("marshal: " + warning)
 	}
-	if file.RenewTLS == nil {
+	if file.RenewTLS == nil && file.RenewLogin == nil {
 		return c
 	}
-	var last atomic.Value
-	file.OnRenewal = func(err error) {
-		if text := fmt.Sprint(err); last.Swap(text) != text && err != nil {
-			log.Warn("marshal: cannot read the TLS certificates again, so the last good ones stay in use: " + text)
+	warnAbout := func(what string) func(error) {
+		var last atomic.Value
+		return func(err error) {
+			if text := fmt.Sprint(err); last.Swap(text) != text && err != nil {
+				log.Warn("marshal: cannot read " + what + " again, so the last good ones stay in use: " + text)
+			}
 		}
 	}
+	file.OnRenewal, file.OnLoginRenewal = warnAbout("the TLS certificates"), warnAbout("the SASL user and password")
 	return file.AttachTo(c)
 }
 

@@ -50,7 +50,9 @@ func (c *Client) open(o *opening) (*conn, error) {
 	// A proxy dialer may ignore the context, so wait for sarama only once the dial has returned.
 	ready, markReady := context.WithCancel(o.ctx)
 	o.d.ready = markReady
-	if err := openBroker(o.broker, c.set.config(o.d), o.d); err != nil {
+	config := c.set.config(o.d)
+	o.d.session.logInAs(c.set.user, config)
+	if err := openBroker(o.broker, config, o.d); err != nil {
 		o.d.fail(err)
 	}
 	<-ready.Done()

@@ -277,18 +277,3 @@ func TestLeaderConfirmsManyDeletionsWithOneRequest(t *testing.T) {
 		callers.Wait()
 	})
 }
-
-func TestMergedOffsetLookupDoesNotWaitForSearchesByTime(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		k := newFaultyCluster(t, 1)
-		k.wire.delay(t, kmsg.ListOffsets, 0, 100*time.Millisecond)
-		var callers sync.WaitGroup
-		for at := int64(40); at >= sarama.OffsetNewest; at-- {
-			callers.Go(func() {
-				assert.NoError(t, k.client.Offsets(k.merged(t, 2*time.Second), []OffsetQuery{{Topic: "t", At: at}})[0].Err)
-			})
-			synctest.Wait()
-		}
-		callers.Wait()
-	})
-}

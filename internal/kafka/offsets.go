@@ -120,12 +120,7 @@ func (c *Client) askLeader(ctx context.Context, addr string, qs []OffsetQuery, p
 	if partial {
 		return c.queryLeader(ctx, addr, qs, true)
 	}
-	target := addr
-	// A request lists a partition once, so each further time would add a round trip for all calls that share it.
-	if i := slices.IndexFunc(qs, func(q OffsetQuery) bool { return q.At >= 0 }); i >= 0 {
-		target = fmt.Sprint(addr, " at ", qs[i].At)
-	}
-	results, err := c.merged.offsets.do(ctx, c, target, qs, func(ctx context.Context, qs []OffsetQuery) ([]OffsetResult, error) {
+	results, err := c.merged.offsets.do(ctx, c, addr, qs, func(ctx context.Context, qs []OffsetQuery) ([]OffsetResult, error) {
 		return c.queryLeader(ctx, addr, qs, false), nil
 	})
 	for _, q := range qs[len(results):] {

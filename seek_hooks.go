@@ -33,19 +33,18 @@ func (c *Consumer) withoutRepeats(ctx context.Context, batch []*seeks.Seek) []*s
 	c.m.group.mu.Lock()
 	defer c.m.group.mu.Unlock()
 	var own []*seeks.Seek
-	timed, repeated := false, false
+	narrow := false
 	for _, s := range batch {
 		if cl := c.m.soughtClaim(s.Key); cl != nil && c.lifecycle.Assigning(ctx, s.Key) {
-			timed = timed || s.Target.ByTime && cl.chain.Timed()
-			if cl.chain.Repeats(s) {
-				repeated = true
-			} else {
+			repeats := cl.chain.Repeats(s)
+			if !repeats {
 				own = append(own, s)
 			}
+			// SeekTime restarts every claim of the topic. If all their hooks did that in turn, it would never end.
+			narrow = narrow || repeats || s.Target.ByTime && cl.chain.Timed()
 		}
 	}
-	// SeekTime restarts every claim of the topic. If all their hooks did that in turn, it would never end.
-	if timed || repeated {
+	if narrow {
 		return own
 	}
 	return batch
@@ -80,7 +79,14 @@ func (c *Consumer) noteHookSeeks(ctx context.Context, batch []*seeks.Seek) {
 			what := fmt.Sprintf("OnAssigned of %s keeps seeking %s", problems.KeyName(caller.key), problems.KeyName(s.Key))
 			e := c.trouble(previous, what, errHookLoops)
 			e.Topic, e.Partition = caller.key.Topic, caller.key.Partition
-			c.reportProblem("OnAssigned seeks", 2*now.Sub(previous), e)
+			c.reportProblem("OnAssigned seeks", min(2*now.Sub(previous), problems.RemindEvery), e)
 		}
 	}
+}
+
+// noteProgress lets OnAssigned seek back to where it was before it called Progress.
+func (c *claim) noteProgress(p *partition, next int64) {
+	c.m.group.mu.Lock()
+	defer c.m.group.mu.Unlock()
+	c.chain.Moved(p.id, next)
 }

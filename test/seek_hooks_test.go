@@ -163,6 +163,40 @@ func TestOneSeekTimeInOnAssignedMovesTheWholeTopic(t *testing.T) {
 	})
 }
 
+func TestFirstSeekTimeOfEachOnAssignedCallsItAgain(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newSeekEnv(t)
+		var sought, loaded [seekPartitions]atomic.Bool
+		b.start("a", marshal.ConsumerOptions{}, func(ctx context.Context, c *marshal.Consumer, claim *marshal.Claim) error {
+			p := claim.Partition
+			if time.Sleep(time.Duration(p) * seekHookTime); ctx.Err() == nil && !sought[p].Swap(true) {
+				return c.SeekTime(ctx, "t", b.began.Add(-5*time.Minute))
+			}
+			loaded[p].Store(ctx.Err() == nil)
+			return nil
+		})
+		time.Sleep(2 * time.Second)
+		for p := range loaded {
+			assert.True(t, loaded[p].Load(), p)
+		}
+	})
+}
+
+func TestOnAssignedMaySeekBackAfterProgress(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newSeekEnv(t)
+		var calls [seekPartitions]atomic.Int32
+		c := b.start("a", marshal.ConsumerOptions{}, func(ctx context.Context, c *marshal.Consumer, claim *marshal.Claim) error {
+			if calls[claim.Partition].Add(1) == 2 {
+				assert.NoError(t, claim.Progress(ctx, 9))
+			}
+			return c.Seek(ctx, "t", claim.Partition, sarama.OffsetOldest)
+		})
+		time.Sleep(time.Second)
+		assert.Equal(t, []int64{0, 0, 0}, b.firstOffsets(c))
+	})
+}
+
 func TestOnAssignedMayGoOnToAnEarlierTime(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newSeekEnv(t)
@@ -239,12 +273,23 @@ func TestOnAssignedThatKeepsSeekingIsReported(t *testing.T) {
 }
 
 func TestOnAssignedThatSeeksOnceAfterEachOtherSeekIsNoLoop(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		c := newSeekEnv(t).start("a", marshal.ConsumerOptions{}, seekOwn(3))
-		for range 20 {
-			time.Sleep(500 * time.Millisecond)
-			require.NoError(t, c.Healthy())
-			require.NoError(t, c.Seek(t.Context(), "t", 0, 7))
-		}
-	})
+	for name, tc := range map[string]struct {
+		target int32
+		gap    time.Duration
+	}{"its own partition": {0, 500 * time.Millisecond}, "another partition": {1, 11 * time.Second}} {
+		simulateSubtest(t, name, func(t *testing.T) {
+			b := newSeekEnv(t)
+			c := b.start("a", marshal.ConsumerOptions{WatchInterval: time.Minute}, func(ctx context.Context, c *marshal.Consumer, claim *marshal.Claim) error {
+				if claim.Partition != 0 {
+					return nil
+				}
+				return c.Seek(ctx, "t", tc.target, 3)
+			})
+			for range 16 {
+				time.Sleep(tc.gap)
+				require.NoError(t, c.Healthy())
+				require.NoError(t, c.Seek(t.Context(), "t", 0, 7))
+			}
+		})
+	}
 }

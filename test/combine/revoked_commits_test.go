@@ -155,7 +155,7 @@ func TestCommitsInOnRevokedTakeEffect(t *testing.T) {
 					if messages[0].Token() != c.Token() { // the partition was reassigned to this worker, with nothing to read
 						return nil
 					}
-					assert.Error(t, messages[0].Context().Err(), "message contexts should end at the drain timeout")
+					assert.NoError(t, messages[0].Context().Err(), "message contexts should last until OnRevoked returns")
 					time.Sleep(time.Second)
 					assert.NoError(t, waysToCommit[test.commit](ctx, a.c, messages))
 					revoked <- messages[0]

@@ -6,9 +6,13 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// loopsAfter is how often OnAssigned must seek one partition in a row to count as a loop. A hook that will
-// finish can need a few rounds too, because the seeks of other workers restart it.
-const loopsAfter = 10
+const (
+	// loopsAfter is how often OnAssigned must seek one partition in a row to count as a loop. A hook that will
+	// finish can need a few rounds too, because the seeks of other workers restart it.
+	loopsAfter = 10
+	// maxLoopGap is the longest time between two rounds of a loop, if the claim delivers in between.
+	maxLoopGap = 10 * time.Second
+)
 
 // Chain remembers the seeks of OnAssigned across the claims of one partition or topic that seeks have
 // restarted. Each seek calls the hook again, so a hook that always seeks would otherwise never finish.
@@ -27,12 +31,13 @@ type Chain struct {
 type move struct {
 	target  Target
 	next    int64
-	current bool // the partition's latest seek has put it at next
+	current bool // the partition is at next
 }
 
 type round struct {
 	count int
 	at    time.Time // of the latest
+	left  bool      // Leave was called since
 }
 
 // Submit records that a hook is about to move one of the claim's partitions.
@@ -40,12 +45,14 @@ func (c *Chain) Submit(s *Seek) {
 	if c.moves == nil {
 		c.moves = map[int32]move{}
 	}
-	c.moves[s.Key.Partition] = move{target: s.Target, next: s.Next}
+	if s.Restores { // its own hook, whose first seek must always restart it
+		c.moves[s.Key.Partition] = move{target: s.Target, next: s.Next}
+	}
 	c.timed = c.timed || s.Target.ByTime
 }
 
-// Applied records a seek of one of the claim's partitions, whoever has made it.
-func (c *Chain) Applied(partition int32, next int64) {
+// Moved records where a seek, whoever has made it, or Progress has put one of the claim's partitions.
+func (c *Chain) Moved(partition int32, next int64) {
 	if m, ok := c.moves[partition]; ok {
 		m.current = m.next == next
 		c.moves[partition] = m
@@ -70,7 +77,10 @@ func (c *Chain) Count(k lease.Key, epoch int64, now time.Time) (loops bool, prev
 		c.rounds = map[lease.Key]round{}
 	}
 	before := c.rounds[k]
-	c.rounds[k], c.epoch = round{before.count + 1, now}, epoch
+	if before.left && now.Sub(before.at) > maxLoopGap {
+		before = round{}
+	}
+	c.rounds[k], c.epoch = round{count: before.count + 1, at: now}, epoch
 	return before.count >= loopsAfter, before.at
 }
 
@@ -80,5 +90,9 @@ func (c *Chain) Leave(epoch int64) {
 	c.moves = nil
 	if epoch != c.epoch {
 		c.rounds = nil
+	}
+	for k, r := range c.rounds {
+		r.left = true
+		c.rounds[k] = r
 	}
 }

@@ -15,9 +15,12 @@ var reference = regexp.MustCompile(`\$\{([^:{}]+):(?:([^:}]*):)?([^}]*)\}`)
 
 const maxReferences = 16 // in one value
 
+// A fileReader returns the contents of a file that a config provider refers to.
+type fileReader func(path string) ([]byte, error)
+
 // resolveReferences replaces references to the providers that config.providers declares (KIP-421).
 // Any other ${...} is text.
-func resolveReferences(s settings, all []property) error {
+func resolveReferences(s settings, all []property, read fileReader) error {
 	file := byName(all)
 	declared := file["config.providers"].list()
 	for _, name := range slices.Sorted(maps.Keys(s)) {
@@ -33,7 +36,7 @@ func resolveReferences(s settings, all []property) error {
 		for _, m := range found {
 			if slices.Contains(declared, m[1]) {
 				p.hidden = true
-				value, err := provide(file, "config.providers."+m[1], m[2], m[3])
+				value, err := provide(file, "config.providers."+m[1], m[2], m[3], read)
 				if err != nil {
 					return p.fileError(err)
 				}
@@ -58,7 +61,7 @@ func byName(all []property) map[string]property {
 }
 
 // provide looks up a key in the provider whose properties start with prefix.
-func provide(file map[string]property, prefix, path, key string) (string, error) {
+func provide(file map[string]property, prefix, path, key string, read fileReader) (string, error) {
 	if list := file[prefix+".param.allowed.paths"].list(); len(list) > 0 && !slices.ContainsFunc(list, func(dir string) bool {
 		rel, err := filepath.Rel(dir, path)
 		return err == nil && filepath.IsLocal(rel)
@@ -77,10 +80,10 @@ func provide(file map[string]property, prefix, path, key string) (string, error)
 		}
 		return "", errors.New("the environment variable that it refers to is not set")
 	case ".DirectoryConfigProvider":
-		data, err := readFile(filepath.Join(path, filepath.Base(key)))
+		data, err := read(filepath.Join(path, filepath.Base(key)))
 		return string(data), err
 	case ".FileConfigProvider":
-		data, err := readFile(path)
+		data, err := read(path)
 		if err != nil {
 			return "", err
 		}

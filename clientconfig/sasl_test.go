@@ -93,3 +93,36 @@ func TestLoginRenewalKeepsChangesMadeByTheApplication(t *testing.T) {
 		}
 	}
 }
+
+func TestLoginOfAnotherClusterIsNotUsed(t *testing.T) {
+	path := tempFile(t, plain+"bootstrap.servers=a:9092,b:9092\nsasl.password=first")
+	c, err := Load(path)
+	require.NoError(t, err)
+	write(t, path, plain+"bootstrap.servers=b:9092,c:9092\nsasl.password=second")
+	login, err := nextLogin(c)
+	assert.NoError(t, err)
+	assert.Equal(t, "u:second", login)
+	write(t, path, plain+"bootstrap.servers=x:9092\nsasl.password=third")
+	login, err = nextLogin(c)
+	assert.ErrorContains(t, err, "another cluster")
+	assert.Equal(t, "u:second", login)
+}
+
+func TestProviderIsReadAgainOnlyFromTheSameRegularFile(t *testing.T) {
+	first, second := t.TempDir(), t.TempDir()
+	write(t, first+"/secrets", "p=first")
+	write(t, second+"/secrets", "p=second")
+	t.Chdir(first)
+	c, err := Load(tempFile(t, plain+"config.providers=f\nconfig.providers.f.class=x.FileConfigProvider\nsasl.password=${f:secrets:p}"))
+	require.NoError(t, err)
+	t.Chdir(second)
+	login, err := nextLogin(c)
+	assert.NoError(t, err)
+	assert.Equal(t, "u:first", login)
+
+	require.NoError(t, os.Remove(first+"/secrets"))
+	require.NoError(t, os.Mkdir(first+"/secrets", 0o700))
+	login, err = nextLogin(c)
+	assert.ErrorContains(t, err, errNotRegular.Error())
+	assert.Equal(t, "u:first", login)
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -89,7 +90,7 @@ func classify(name string) (string, kind) {
 type settings map[string]property
 
 // newSettings selects the properties that Marshal honours. The last occurrence of each counts.
-func newSettings(all []property) (settings, error) {
+func newSettings(all []property, read fileReader) (settings, error) {
 	s, spelling := settings{}, map[string]string{}
 	for _, p := range all {
 		name := canonicalName(p.name)
@@ -113,7 +114,7 @@ func newSettings(all []property) (settings, error) {
 			s[name] = p
 		}
 	}
-	return s, resolveReferences(s, all)
+	return s, resolveReferences(s, all, read)
 }
 
 // rereader returns a function that reads the file at path again and resolves its references to
@@ -122,6 +123,13 @@ func newSettings(all []property) (settings, error) {
 func rereader(path string, all []property) func() (settings, error) {
 	if abs, err := filepath.Abs(path); err == nil && path != "" {
 		path = abs
+	}
+	dir, _ := os.Getwd() // the process may change its directory
+	readForProvider := func(path string) ([]byte, error) {
+		if !filepath.IsAbs(path) {
+			path = filepath.Join(dir, path)
+		}
+		return readRegularFile(path) // a pipe could block for ever
 	}
 	var last atomic.Pointer[[]property]
 	last.Store(&all)
@@ -133,7 +141,7 @@ func rereader(path string, all []property) func() (settings, error) {
 			}
 			last.Store(&current)
 		}
-		return newSettings(*last.Load())
+		return newSettings(*last.Load(), readForProvider)
 	}
 }
 

@@ -20,8 +20,15 @@ import (
 // These tests check that calls which share their requests do not harm each other.
 
 func TestCommitOffsetsNeverMovesKafkasOffsetBackAfterAnOutage(t *testing.T) {
-	for _, effect := range []testutil.Effect{testutil.Cut, testutil.Freeze} {
-		simulateSubtest(t, effect.String(), func(t *testing.T) {
+	for _, tc := range []struct {
+		effect testutil.Effect
+		outage time.Duration
+	}{
+		{testutil.Cut, 24 * time.Second}, // it ends amid the second round of timeouts
+		{testutil.Freeze, 24 * time.Second},
+		{testutil.Freeze, 75 * time.Second}, // longer than a request may take
+	} {
+		simulateSubtest(t, fmt.Sprint(tc.effect, " ", tc.outage), func(t *testing.T) {
 			const partitions, period = 30, 7 * time.Second
 			b := newEnvWith(t, testutil.WithTopic("t", partitions))
 			m := b.marshaler("a")
@@ -40,8 +47,8 @@ func TestCommitOffsetsNeverMovesKafkasOffsetBackAfterAnOutage(t *testing.T) {
 				})
 			}
 			time.Sleep(period)
-			outage := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.OffsetCommit, kmsg.OffsetFetch}, Do: effect})
-			time.Sleep(24 * time.Second) // it ends amid the second round of timeouts
+			outage := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.OffsetCommit, kmsg.OffsetFetch}, Do: tc.effect})
+			time.Sleep(tc.outage)
 			outage.Remove()
 			over.Store(true)
 			callers.Wait()

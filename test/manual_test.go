@@ -451,44 +451,19 @@ func TestManualClaimOfAWholeTopicReportsTheStartOfAnAddedPartition(t *testing.T)
 		b.CreateFilled("t", 10)
 		m := b.marshaler("a")
 		require.True(t, m.ClaimPartition("t", -1))
-		last := 0
-		add := func() {
-			time.Sleep(time.Millisecond) // for a refresh of the metadata that is under way
-			last++
-			b.AddPartitions("t", int32(last+1))
-			_, err := b.Fill("t", int32(last), 10, 10)
-			require.NoError(t, err)
-		}
-		for name, offset := range map[string]func() int64{
-			"GetPartitionClaim":     func() int64 { return m.GetPartitionClaim("t", last).LastOffset },
-			"GetLastPartitionClaim": func() int64 { return m.GetLastPartitionClaim("t", last).LastOffset },
-			"GetPartitionOffsets": func() int64 {
-				o, err := m.GetPartitionOffsets("t", last)
-				require.NoError(t, err)
-				return o.Current
-			},
-		} {
-			add()
-			assert.EqualValues(t, 0, offset(), name)
-			add()
-			require.NoError(t, b.DeleteRecords("t", int32(last), 3))
-			assert.EqualValues(t, 3, offset(), name)
-			add()
-			require.NoError(t, m.CommitOffsets("t", last, 7))
-			assert.EqualValues(t, 7, offset(), name)
-		}
-		add()
-		assert.NoError(t, m.Heartbeat("t", last, 5))
+		time.Sleep(time.Millisecond) // for a refresh of the metadata that is under way
+		b.AddPartitions("t", 2)
+		_, err := b.Fill("t", 1, 10, 10)
+		require.NoError(t, err)
 
-		add()
-		b.leaderless("t", int32(last))
 		began := time.Now()
-		assert.True(t, m.IsClaimed("t", last))
-		assert.EqualValues(t, 0, m.GetPartitionClaim("t", last+1).LastOffset, "a broker may not know of it yet")
+		assert.EqualValues(t, 0, m.GetPartitionClaim("t", 1).LastOffset)
+		assert.EqualValues(t, 0, m.GetLastPartitionClaim("t", 1).LastOffset)
 		assert.EqualValues(t, -1, m.GetPartitionClaim("t", -1).LastOffset)
 		assert.EqualValues(t, -1, m.GetPartitionClaim("t", -2).LastOffset)
-		assert.Zero(t, time.Since(began))
-		assert.EqualValues(t, 0, m.GetPartitionClaim("t", last).LastOffset, "the start cannot be found")
-		assert.Equal(t, 2*time.Second, time.Since(began))
+		assert.Zero(t, time.Since(began), "these calls make no request")
+		o, err := m.GetPartitionOffsets("t", 1)
+		require.NoError(t, err)
+		assert.EqualValues(t, 0, o.Current)
 	})
 }

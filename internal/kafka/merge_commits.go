@@ -128,10 +128,8 @@ func (m *commitMerger) send(ctx context.Context, c *Client, key queueKey, cs []C
 	return err
 }
 
-// awaitCoordinator returns when a group's coordinator has responded to a request, or after RequestTimeout.
+// awaitCoordinator returns when a group's coordinator has responded to a request, or ctx has ended.
 func (c *Client) awaitCoordinator(ctx context.Context, group string, tp topicPartition) {
-	ctx, cancel := context.WithTimeout(ctx, c.RequestTimeout())
-	defer cancel()
 	ctx, release := c.HoldMerged(ctx)
 	defer release()
 	_ = c.FetchOffsets(ctx, group, []Committed{{Topic: tp.topic, Partition: tp.partition}})

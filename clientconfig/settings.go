@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -120,16 +119,9 @@ func newSettings(all []property, read fileReader) (settings, error) {
 // rereader returns a function that reads the file at path again and resolves its references to
 // config providers. While there is no regular file at path, it uses the last known properties: a
 // file with secrets may be deleted once it is loaded.
-func rereader(path string, all []property) func() (settings, error) {
+func rereader(path string, all []property, read fileReader) func() (settings, error) {
 	if abs, err := filepath.Abs(path); err == nil && path != "" {
 		path = abs
-	}
-	dir, _ := os.Getwd() // the process may change its directory
-	readForProvider := func(path string) ([]byte, error) {
-		if !filepath.IsAbs(path) {
-			path = filepath.Join(dir, path)
-		}
-		return readRegularFile(path) // a pipe could block for ever
 	}
 	var last atomic.Pointer[[]property]
 	last.Store(&all)
@@ -141,7 +133,7 @@ func rereader(path string, all []property) func() (settings, error) {
 			}
 			last.Store(&current)
 		}
-		return newSettings(*last.Load(), readForProvider)
+		return newSettings(*last.Load(), read)
 	}
 }
 

@@ -465,5 +465,7 @@ func TestManualClaimOfAWholeTopicReportsTheStartOfAnAddedPartition(t *testing.T)
 		o, err := m.GetPartitionOffsets("t", 1)
 		require.NoError(t, err)
 		assert.EqualValues(t, 0, o.Current)
+		require.NoError(t, m.Heartbeat("t", 1, 5))
+		assert.EqualValues(t, 5, m.GetPartitionClaim("t", 1).LastOffset)
 	})
 }

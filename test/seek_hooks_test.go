@@ -189,6 +189,7 @@ func TestOnAssignedMaySeekBackAfterProgress(t *testing.T) {
 		c := b.start("a", marshal.ConsumerOptions{}, func(ctx context.Context, c *marshal.Consumer, claim *marshal.Claim) error {
 			if calls[claim.Partition].Add(1) == 2 {
 				assert.NoError(t, claim.Progress(ctx, 9))
+				assert.Error(t, claim.Progress(ctx, 0))
 			}
 			return c.Seek(ctx, "t", claim.Partition, sarama.OffsetOldest)
 		})

@@ -469,3 +469,47 @@ func TestManualClaimOfAWholeTopicReportsTheStartOfAnAddedPartition(t *testing.T)
 		assert.EqualValues(t, 5, m.GetPartitionClaim("t", 1).LastOffset)
 	})
 }
+
+// ErrNotClaimed would tell the caller to give up the whole topic.
+func TestHeartbeatWaitsForAnAddedPartitionOfItsTopic(t *testing.T) {
+	claimed := func(t *testing.T) (*testEnv, *marshal.Marshaler) {
+		b := newEnv(t)
+		b.CreateFilled("t", 10)
+		m := b.marshaler("a")
+		require.True(t, m.ClaimPartition("t", -1))
+		time.Sleep(time.Millisecond) // for a refresh of the metadata that is under way
+		return b, m
+	}
+	for _, request := range []kmsg.Key{kmsg.OffsetFetch, kmsg.Metadata} {
+		simulateSubtest(t, request.Name()+" fails", func(t *testing.T) {
+			b, m := claimed(t)
+			outage := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{request}, Do: testutil.Cut})
+			b.AddPartitions("t", 2)
+			err := m.Heartbeat("t", 1, 0)
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+			assert.NotErrorIs(t, err, marshal.ErrNotClaimed)
+			assert.ErrorContains(t, err, "t/1")
+			if request == kmsg.OffsetFetch { // every new connection needs metadata
+				assert.NoError(t, m.Heartbeat("t", 0, 5), "the other partitions go on")
+			}
+
+			outage.Remove()
+			assert.NoError(t, m.Heartbeat("t", 1, 0))
+		})
+	}
+	simulateSubtest(t, "the broker learns of it late", func(t *testing.T) {
+		b, m := claimed(t)
+		time.AfterFunc(300*time.Millisecond, func() { b.AddPartitions("t", 2) })
+		assert.NoError(t, m.Heartbeat("t", 1, 0))
+	})
+	simulateSubtest(t, "it does not exist", func(t *testing.T) {
+		_, m := claimed(t)
+		began := time.Now()
+		assert.ErrorIs(t, m.Heartbeat("t", 1, 0), marshal.ErrNotClaimed)
+		assert.Less(t, time.Since(began), 2*time.Second)
+
+		began = time.Now()
+		assert.False(t, m.ClaimPartition("t", 1))
+		assert.Less(t, time.Since(began), 100*time.Millisecond, "Claim does not wait for a partition")
+	})
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"math"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -511,5 +512,30 @@ func TestHeartbeatWaitsForAnAddedPartitionOfItsTopic(t *testing.T) {
 		began = time.Now()
 		assert.False(t, m.ClaimPartition("t", 1))
 		assert.Less(t, time.Since(began), 100*time.Millisecond, "Claim does not wait for a partition")
+	})
+}
+
+func TestHeartbeatThatWaitsForAnAddedPartitionDoesNotUndoASeek(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t)
+		b.CreateFilled("t", 10)
+		m, operator := b.marshaler("a"), b.marshaler("operator")
+		require.True(t, m.ClaimPartition("t", -1))
+		time.Sleep(time.Second)
+		synctest.Wait() // so that the fault below meets no periodic request
+		b.AddPartitions("t", 2)
+		_, err := b.Fill("t", 1, 10, 10)
+		require.NoError(t, err)
+		b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Metadata}, Do: testutil.DelayAnswers, Delay: time.Second, Count: 1})
+
+		heartbeat := make(chan error, 1)
+		go func() { heartbeat <- m.Heartbeat("t", 1, 8) }()
+		time.Sleep(200 * time.Millisecond)
+		require.NoError(t, operator.Seek(within(t, patience), "t", 1, 2))
+		eventually(t, "the topic to be free", func() bool { return !m.IsClaimed("t", 0) })
+		require.True(t, m.ClaimPartition("t", -1))
+
+		assert.ErrorIs(t, <-heartbeat, marshal.ErrNotClaimed)
+		assert.EqualValues(t, 2, m.GetPartitionClaim("t", 1).LastOffset)
 	})
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"time"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
@@ -16,7 +17,8 @@ import (
 const aboutDeadLetters = `
 Counts a group's dead letters that have not been replayed or discarded, by error. A * stands for a part
 of the error that varies, and EXAMPLE is a message to give to marshal peek. It reads the dead-letter
-topic with read_committed, which needs Read permission on it, and writes nothing.
+topic with read_committed, which needs Read permission on it, and writes nothing. With
+DescribeConfigs permission, it also says when the topic's retention can delete the oldest of them.
 
   marshal deadletters -group billing
   marshal deadletters -group billing -error "order * not found" -since 2h -json > letters.jsonl
@@ -25,7 +27,8 @@ topic with read_committed, which needs Read permission on it, and writes nothing
 A dead letter is superseded if its partition has a later message with the same key, as for marshal
 replay -no-superseded. To find out, the command reads the source partitions for at most 5s. If that
 is too short, or it lacks Read permission on them, it says so and shows the rest. -superseded reads
-them for as long as it takes, and lists only the superseded dead letters.
+them for as long as it takes, and lists only the superseded dead letters. If retention has removed
+a message, the answer may be unknown, and replay -no-superseded then leaves it out too.
 ` + supersededAdvice + `
 
 With -json, each dead letter is one line, with the exact bytes of its record in the dead-letter topic:
@@ -60,13 +63,14 @@ type lister struct {
 	*letterTool
 	onlySuperseded bool
 
-	total, superseded, unchecked int   // of the dead letters that match the filter
-	compareErr                   error // why some are unchecked
+	found                          deadletters.Tally // the dead letters that match the filter
+	superseded, expired, unchecked int               // among them
+	compareErr                     error             // why some are unchecked
 }
 
 func deadLetters(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	l := &lister{letterTool: newLetterTool("deadletters", aboutDeadLetters, stdout, stderr)}
-	l.flags.BoolVar(&l.onlySuperseded, "superseded", false, "list the dead letters that replay -no-superseded leaves out")
+	l.flags.BoolVar(&l.onlySuperseded, "superseded", false, "list the dead letters that a later message of the same key supersedes")
 	if err := l.parse(args); err != nil {
 		return err
 	}
@@ -100,13 +104,31 @@ func (l *lister) export(ctx context.Context, admin *marshal.Admin) error {
 		}
 		l.progressed()
 	}
-	if l.total == 0 {
+	if l.found.Count == 0 {
 		l.reportNoMatch(ctx, admin, "Group", nil)
 	}
-	if l.unchecked > 0 {
-		l.notef("%s", l.describeUnchecked())
+	for _, line := range l.describeUnchecked() {
+		l.notef("%s", line)
 	}
-	return out.Flush()
+	if err := out.Flush(); err != nil {
+		return err
+	}
+	for _, line := range l.describeExpiry(ctx, admin, true) {
+		l.notef("%s", line)
+	}
+	return nil
+}
+
+// describeExpiry says when the dead letters can expire, if they can. With onlyWarning it is silent before
+// half of their time is over.
+func (l *lister) describeExpiry(ctx context.Context, admin *marshal.Admin, onlyWarning bool) []string {
+	switch e := l.findExpiry(ctx, admin, &l.found, time.Now()); {
+	case e != nil && e.Warning:
+		return []string{"Warning: " + e.Text, deadletters.ExpiringAdvice + " " + e.Command}
+	case e != nil && !onlyWarning:
+		return []string{e.Text}
+	}
+	return nil
 }
 
 func newLetterJSON(group string, l judgedLetter) letterJSON {
@@ -120,27 +142,23 @@ func newLetterJSON(group string, l judgedLetter) letterJSON {
 
 func (l *lister) summarize(ctx context.Context, admin *marshal.Admin) error {
 	var summary deadletters.Summary
-	replaying := 0
 	for letter, err := range l.letters(ctx, admin) {
 		if err != nil {
 			return l.fail(ctx, admin, err)
 		}
 		summary.Add(letter.Error, letter.Record.Timestamp, originOf(letter.DeadLetter))
-		if letter.Replaying {
-			replaying++
-		}
 	}
-	if l.total == 0 {
+	if l.found.Count == 0 {
 		return printLines(l.stdout, l.reportNoMatch(ctx, admin, "Group", nil))
 	}
-	headline := fmt.Sprintf("Group %s has %s%s", printable(l.group), count(l.total, "waiting dead letter"), l.matching())
-	if replaying > 0 {
-		headline += fmt.Sprintf("; a replay is under way for %d", replaying)
+	headline := fmt.Sprintf("Group %s has %s%s", printable(l.group), count(l.found.Count, "waiting dead letter"), l.matching())
+	if l.found.Replaying > 0 {
+		headline += fmt.Sprintf("; a replay is under way for %d", l.found.Replaying)
 	}
 	return printLines(l.stdout, slices.Concat([]string{headline + ".", ""}, errorTable(&summary), []string{
 		"",
 		"Once the cause is fixed, preview a replay: marshal replay -n" + l.selection(),
 		"To give up on them, preview a discard: " + l.discardCommand(),
 		"To select some of them, add a filter such as -error with a part of the error.",
-	}, l.describeSuperseded()))
+	}, l.describeSuperseded(), paragraph(l.describeExpiry(ctx, admin, false))))
 }

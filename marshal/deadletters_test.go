@@ -37,7 +37,9 @@ func (s *deadLetterGroup) listGroups() (groupSummary, string) {
 func (s *deadLetterGroup) assertWaiting(n int) {
 	s.t.Helper()
 	group, table := s.listGroups()
-	assert.Equal(s.t, s.waitingLetters(""), group.DeadLetters)
+	why := s.waitingLetters("")
+	why.Expiry = nil // marshal groups does not ask for it
+	assert.Equal(s.t, why, group.DeadLetters)
 	assert.Equal(s.t, n, group.DeadLetters.Count)
 	assert.False(s.t, group.DeadLetters.AtLeast)
 	assert.Regexp(s.t, fmt.Sprintf(`DEAD LETTERS  TOPICS\norders .* %d +orders\n`, n), table)

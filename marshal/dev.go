@@ -95,6 +95,7 @@ func startDevBroker(listener net.Listener, topics devTopics) (*testutil.Cluster,
 func startBoundedBroker(topics devTopics, option testutil.Option) (*testutil.Cluster, error) {
 	options := []testutil.Option{option, testutil.WithKfake(
 		kfake.BrokerConfigs(map[string]string{
+			"log.retention.ms":       "-1", // a dead letter waits until somebody has dealt with it
 			"log.retention.bytes":    strconv.Itoa(devRetentionBytes),
 			"log.segment.bytes":      strconv.Itoa(1 << 20), // memory is freed a segment at a time
 			"log.cleaner.backoff.ms": "1000",

@@ -19,9 +19,13 @@ Each partition's owner reads the original message and passes it to the handler o
 see nothing. A message that fails again is a new dead letter; a second run repeats no other message.
 If the command is interrupted, run it again to continue.
 
+If retention has removed a message, its owner rebuilds it from the dead letter. For that the workers
+need Read permission on the dead-letter topic.
+
 A replayed message can be OLDER than messages that its key has seen since, and overwrite their
 effect. -n counts these superseded messages, and -no-superseded leaves them out. Both flags read the
 source partitions, which needs Read permission on them. marshal deadletters -superseded lists them.
+An expired message with a key counts too, because a later one may have expired as well.
 ` + supersededAdvice + `
 
   marshal replay -group billing -n
@@ -39,10 +43,12 @@ With -json, the output is one object. "group", "by", "reason" and "dry_run" repe
   "handled", "failed_again"
   "skipped"       skipped or discarded by an operator while the command ran
   "omitted"       left out by -no-superseded
-  "differs", "gone"  the source offset holds another message now, or none
+  "differs"       the source offset holds another message now
+  "gone"          the source offset holds no message, and the dead letter cannot replace it
   "refused"       the owner does not use Run, or the group has dropped the topic
   "unfinished"    the group has yet to finish the offset, and delivers it as usual
-  "superseded"    with -n or -no-superseded, how many are superseded; otherwise -1
+  "superseded"    with -n or -no-superseded, how many are superseded or may be; otherwise -1
+  "expired"       with -n or -no-superseded, how many come from their dead letters; otherwise -1
   "recorded"      the pending messages that the workers deliver even after the command has ended
   "deferred"      matching dead letters beyond the 200,000 that one run takes
   "not_replayed"  the first 100 that differ, are gone, refused or unfinished
@@ -70,7 +76,8 @@ type replayReport struct {
 	DryRun bool   `json:"dry_run"`
 	selectionReport
 	marshal.ReplayResult
-	Error string `json:"error,omitempty"`
+	Expired int    `json:"expired"`
+	Error   string `json:"error,omitempty"`
 }
 
 // replayer is one run of marshal replay.
@@ -78,7 +85,7 @@ type replayer struct {
 	*letterTool
 	options marshal.ReplayOptions
 	unit    string // what the counts count
-	survey  *deadletters.Survey
+	survey  deadletters.Survey
 
 	shownAt    time.Time // when progress was last shown
 	shownNotes []string
@@ -96,7 +103,7 @@ func runReplay(ctx context.Context, args []string, stdout, stderr io.Writer) err
 func (r *replayer) parseFlags(args []string) error {
 	f := r.flags
 	r.acceptControlFlags("count what would be replayed, and what is superseded or gone, and list the errors")
-	f.BoolVar(&r.options.OmitSuperseded, "no-superseded", false, "leave out each message that is older than another message of its key; for states, not for events")
+	f.BoolVar(&r.options.OmitSuperseded, "no-superseded", false, "leave out each message that is older than another message of its key, or may be; for states, not for events")
 	f.Lookup("offset").Usage = "`offset` of the one message to replay; needs -topic and -partition"
 	if err := r.parse(args); err != nil {
 		return err
@@ -115,15 +122,18 @@ func (r *replayer) parseFlags(args []string) error {
 
 func (r *replayer) run(ctx context.Context, admin *marshal.Admin) (err error) {
 	report := replayReport{Group: r.group, Reason: r.options.Reason, DryRun: r.options.DryRun}
-	r.options.Progress, r.survey = r.showProgress, r.newSurvey()
-	surveyed := deadletters.WithSurvey(ctx, r.survey)
+	r.options.Progress, r.survey = r.showProgress, *r.newSurvey()
+	surveyed := deadletters.WithSurvey(ctx, &r.survey)
 	if isSet(r.flags, "offset") {
 		report.ReplayResult, err = admin.ReplayMessage(surveyed, r.group, r.filter.Topic, int32(r.partition), r.offset, r.options)
 	} else {
 		report.ReplayResult, err = admin.Replay(surveyed, r.group, r.filter, r.options)
 	}
 	result := &report.ReplayResult
-	report.selectionReport = newSelectionReport(r.survey)
+	report.selectionReport, report.Expired = newSelectionReport(&r.survey), r.survey.Expired
+	if result.Superseded < 0 {
+		report.Expired = -1
+	}
 	// A preview is useful before the workers are upgraded, too.
 	started := err == nil || r.joined || r.options.DryRun && errors.Is(err, marshal.ErrMemberTooOld)
 	var lines []string
@@ -202,11 +212,14 @@ func (r *replayer) describe(p *marshal.ReplayResult) []string {
 		add(p.Recorded, "pending: the workers continue without this command")
 		add(p.Pending-p.Recorded, "pending, but not known to be recorded: run this command again")
 	}
-	add(p.Omitted, "superseded by a later message of the same key, and left out")
+	doubtful := r.survey.Doubtful
 	if r.options.OmitSuperseded {
+		add(p.Omitted-doubtful, "superseded by a later message of the same key, and left out")
+		add(doubtful, "possibly superseded, and left out")
 		add(p.Superseded-p.Omitted, "superseded, but already requested by an earlier run")
 	} else {
-		add(p.Superseded, "superseded: older than another message of the same key; -no-superseded leaves them out")
+		add(p.Superseded-doubtful, "superseded: older than another message of the same key; -no-superseded leaves them out")
+		add(doubtful, "possibly superseded; -no-superseded leaves them out")
 	}
 	add(p.Differs, "different: the offset holds another message now, so the topic was truncated or re-created")
 	add(p.Gone, "gone: the offset holds no message now, as after retention or compaction")
@@ -227,7 +240,7 @@ func (r *replayer) describe(p *marshal.ReplayResult) []string {
 			"-since if many stay waiting.", p.Selected, p.Deferred))
 	}
 	if !isSet(r.flags, "offset") {
-		lines = append(lines, errorParagraph(r.survey, p.Selected, "selected")...)
+		lines = append(lines, errorParagraph(&r.survey, p.Selected, "selected")...)
 	}
 	return lines
 }
@@ -237,7 +250,7 @@ func (r *replayer) nextSteps(p *marshal.ReplayResult) (lines []string) {
 	one, hopeless := isSet(r.flags, "offset"), p.FailedAgain+p.Differs+p.Gone
 	// A discard with the same filters takes all that stays waiting, so it is offered only if all of that
 	// is of one kind.
-	others := p.Pending + p.Deferred + p.Refused + p.Unfinished
+	others := p.Pending + p.Deferred + p.Refused + p.Unfinished + r.survey.Unreadable
 	if p.FailedAgain > 0 {
 		lines = append(lines, "To see the new errors: marshal deadletters"+r.selection("error", "since", "until", "dead-letter-topic"))
 	}
@@ -249,20 +262,17 @@ func (r *replayer) nextSteps(p *marshal.ReplayResult) (lines []string) {
 	}
 	if p.Omitted > 0 || p.Superseded > 0 && r.options.DryRun {
 		lines = append(lines, supersededAdvice)
-		if !one {
+		if !one && p.Superseded > r.survey.Doubtful {
 			lines = append(lines, "To list the superseded ones: "+r.supersededCommand())
 		}
 	}
 	if p.Omitted > 0 && !r.options.DryRun {
 		lines = append(lines, "If they are events, preview their replay: marshal replay -n"+r.selection())
-		if hopeless+others == 0 && !one {
+		if hopeless+others+r.survey.Doubtful == 0 && !one {
 			lines = append(lines, "Only if all of them are replaced states, preview a discard: "+r.discardCommand())
 		}
 	}
-	if len(lines) == 0 {
-		return nil
-	}
-	return slices.Insert(lines, 0, "")
+	return paragraph(lines)
 }
 
 // selectsNewLetters reports whether the filters are sure to match the dead letter of a message that has

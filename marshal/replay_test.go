@@ -169,8 +169,6 @@ func TestReplayReportsMessagesOfATruncatedOrRecreatedTopic(t *testing.T) {
 		s.waitForCommit(3)
 		s.fixed.Store(true)
 		require.NoError(t, s.DeleteRecords("orders", 0, 1))
-		assert.Regexp(t, `would replay 2 of 3 .*\n  1 gone`, s.succeeds("replay -n"))
-		assert.Regexp(t, `(?s)Replayed 0 of 3 .*orders/0 offset 0 \(gone\).*marshal deadletters -json -group orders -key a`, s.fails(1, "replay -key a"))
 		s.succeeds("replay -key c")
 		assert.Equal(t, []int64{2}, s.takeReplayed())
 
@@ -180,7 +178,7 @@ func TestReplayReportsMessagesOfATruncatedOrRecreatedTopic(t *testing.T) {
 		s.start()
 		s.waitForCommit(4)
 		assert.Regexp(t, `would replay 0 of 2 .*\n  2 differ`, s.succeeds("replay -n"))
-		assert.Regexp(t, `(?s)Replayed 0 of 2 .*orders/0 offset 1 \((differs|gone)\)`, s.fails(1, "replay"))
+		assert.Regexp(t, `(?s)Replayed 0 of 2 .*orders/0 offset 1 \((differs|gone)\).*marshal deadletters -json -group orders`, s.fails(1, "replay"))
 		s.fails(1, "replay -topic orders -partition 0 -offset 1")
 		assert.Empty(t, s.takeReplayed())
 		letters := s.export("-key b")

@@ -47,10 +47,13 @@ func (l *lister) letters(ctx context.Context, admin *marshal.Admin) iter.Seq2[ju
 				return
 			}
 			v := verdicts.Of(&letter.Record)
-			l.total++
-			if v.Superseded {
+			l.found.Add(&letter.Record, originOf(letter), letter.Replaying)
+			switch {
+			case v.Superseded:
 				l.superseded++
-			} else if !v.Known {
+			case v.Expired:
+				l.expired++
+			case !v.Known:
 				l.unchecked++
 			}
 			if (v.Superseded || !l.onlySuperseded) && !yield(judgedLetter{letter, v}, nil) {
@@ -82,26 +85,34 @@ func (l *lister) compare(ctx context.Context, admin *marshal.Admin) (deadletters
 	return survey.Verdicts(), err
 }
 
-// describeUnchecked says why some dead letters have no verdict.
-func (l *lister) describeUnchecked() string {
+// describeUnchecked says why some dead letters have no verdict, if any have none.
+func (l *lister) describeUnchecked() (lines []string) {
+	if l.expired > 0 {
+		lines = append(lines, fmt.Sprintf("Possibly superseded: %d of %d. %s", l.expired, l.found.Count, deadletters.WhyDoubtful))
+	}
+	if l.unchecked == 0 {
+		return lines
+	}
 	reason := "they were replayed or discarded while this command ran"
 	if l.compareErr != nil {
 		reason = adminError(l.compareErr).Error()
-	} else if l.total > deadletters.MaxReplay {
+	} else if l.found.Count > deadletters.MaxReplay {
 		reason = fmt.Sprintf("one run checks at most %d; add a filter such as -since", deadletters.MaxReplay)
 	}
-	return fmt.Sprintf("%s could not be checked for superseded messages: %s", count(l.unchecked, "dead letter"), reason)
+	return append(lines, fmt.Sprintf("%s could not be checked for superseded messages: %s", count(l.unchecked, "dead letter"), reason))
 }
 
 // describeSuperseded returns the paragraph that ends the summary.
 func (l *lister) describeSuperseded() (lines []string) {
 	if l.superseded > 0 {
-		lines = append(lines, fmt.Sprintf("Superseded by a later message of the same key: %d of %d.", l.superseded, l.total),
+		lines = append(lines, fmt.Sprintf("Superseded by a later message of the same key: %d of %d.", l.superseded, l.found.Count),
 			supersededAdvice, "To list them: "+l.supersededCommand())
 	}
-	if l.unchecked > 0 {
-		lines = append(lines, l.describeUnchecked())
-	}
+	return paragraph(append(lines, l.describeUnchecked()...))
+}
+
+// paragraph puts an empty line before the lines, if there are any.
+func paragraph(lines []string) []string {
 	if len(lines) == 0 {
 		return nil
 	}
@@ -131,13 +142,11 @@ func (l *lister) listSuperseded(ctx context.Context, admin *marshal.Admin) error
 			}})
 		}
 	}
-	if l.total == 0 {
+	if l.found.Count == 0 {
 		return printLines(l.stdout, l.reportNoMatch(ctx, admin, "Group", nil))
 	}
-	lines := []string{fmt.Sprintf("Group %s has %d superseded of %s%s.", printable(l.group), l.superseded, count(l.total, "waiting dead letter"), l.matching())}
-	if l.unchecked > 0 {
-		lines = append(lines, l.describeUnchecked())
-	}
+	lines := []string{fmt.Sprintf("Group %s has %d superseded of %s%s.", printable(l.group), l.superseded, count(l.found.Count, "waiting dead letter"), l.matching())}
+	lines = slices.Concat(lines, l.describeUnchecked(), l.describeExpiry(ctx, admin, true))
 	if len(found) == 0 {
 		return printLines(l.stdout, lines)
 	}

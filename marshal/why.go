@@ -39,6 +39,10 @@ If the workers have published a dead-letter topic, "dead_letters" describes thos
   "oldest"                 its "time", and the "topic", "partition" and "offset" of its message
   "command"                shows their errors
   "error"                  why they could not be counted, such as a missing permission
+  "expiry"                 if Kafka can delete them: their "topic", the "time" from which the oldest
+                           can expire, all limits in "text", and the "command" that removes them.
+                           Once half of the time is over, "warning" is true and "problems" lists it.
+                           It needs DescribeConfigs permission on the dead-letter topic
 
 Exit code 0: success, even if it found problems, 1: the group has no such topic or partition,
 2: usage error, 3: the coordination topic could not be read, or the group does not exist.
@@ -71,6 +75,7 @@ func why(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		}
 		t.completeAdvice(d.Problems)
 		letters := t.countLetters(ctx, admin, *group, *topic, int32(*partition))
+		d.Problems = t.addExpiry(ctx, admin, letters, d.Problems, d.Time)
 		if t.json() {
 			return printJSON(stdout, struct {
 				marshal.Diagnosis
@@ -99,6 +104,7 @@ func (t *tool) explainGroup(ctx context.Context, admin *marshal.Admin, group, to
 	}
 	t.completeAdvice(s.Problems)
 	letters := t.countLetters(ctx, admin, group, topic, marshal.AllPartitions)
+	s.Problems = t.addExpiry(ctx, admin, letters, s.Problems, s.Time)
 	if t.json() {
 		return printJSON(t.stdout, struct {
 			Group       string            `json:"group"`

@@ -12,14 +12,18 @@ import (
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 )
 
-// waitingLetters is what marshal why and marshal groups say about dead letters. They are no problem, because they block nothing.
+// waitingLetters is what marshal why and marshal groups say about dead letters. They block nothing, so they
+// are no problem until they are about to expire.
 type waitingLetters struct {
-	Count     int           `json:"count"`
-	AtLeast   bool          `json:"at_least"`
-	Replaying int           `json:"replaying"`
-	Oldest    *oldestLetter `json:"oldest,omitempty"`
-	Command   string        `json:"command,omitempty"`
-	Error     string        `json:"error,omitempty"`
+	Count     int                 `json:"count"`
+	AtLeast   bool                `json:"at_least"`
+	Replaying int                 `json:"replaying"`
+	Oldest    *oldestLetter       `json:"oldest,omitempty"`
+	Command   string              `json:"command,omitempty"`
+	Error     string              `json:"error,omitempty"`
+	Expiry    *deadletters.Expiry `json:"expiry,omitempty"` // only from marshal why
+
+	tally deadletters.Tally
 }
 
 type oldestLetter struct {
@@ -38,7 +42,7 @@ func (t *tool) countLetters(ctx context.Context, admin *marshal.Admin, group, to
 				return err
 			}
 			if (topic == "" || l.Topic == topic) && (partition < 0 || l.Partition == partition) {
-				tally.Add(l.Record.Timestamp, originOf(l), l.Replaying)
+				tally.Add(&l.Record, originOf(l), l.Replaying)
 			}
 		}
 		return nil
@@ -46,7 +50,7 @@ func (t *tool) countLetters(ctx context.Context, admin *marshal.Admin, group, to
 	if errors.Is(err, deadletters.ErrNoTopic) {
 		return nil
 	}
-	w := &waitingLetters{Count: tally.Count, AtLeast: tally.Partial || err != nil, Replaying: tally.Replaying}
+	w := &waitingLetters{Count: tally.Count, AtLeast: tally.Partial || err != nil, Replaying: tally.Replaying, tally: tally}
 	if err != nil {
 		w.Error = adminError(err).Error()
 	}
@@ -61,6 +65,32 @@ func (t *tool) countLetters(ctx context.Context, admin *marshal.Admin, group, to
 		w.Command = "marshal deadletters" + diagnose.Flag("group", group) + filterAsFlags(filter) + t.connectionFlags()
 	}
 	return w
+}
+
+// findExpiry says when the counted dead letters can expire. It returns nil if they cannot, or if that is unknown.
+func (t *tool) findExpiry(ctx context.Context, admin *marshal.Admin, tally *deadletters.Tally, now time.Time) *deadletters.Expiry {
+	e := tally.Expiry(ctx, now, func(ctx context.Context, topic string) (deadletters.Retention, error) {
+		r, err := admin.Retention(ctx, topic)
+		return deadletters.Retention(r), err
+	})
+	if e != nil {
+		e.Command += t.kafkaToolFlags()
+	}
+	return e
+}
+
+// addExpiry completes w, which may be nil, and returns the problems with its warning, if it has one.
+func (t *tool) addExpiry(ctx context.Context, admin *marshal.Admin, w *waitingLetters, problems []marshal.Problem, now time.Time) []marshal.Problem {
+	if w == nil {
+		return problems
+	}
+	if w.Expiry = t.findExpiry(ctx, admin, &w.tally, now); w.Expiry == nil || !w.Expiry.Warning {
+		return problems
+	}
+	return append(problems, marshal.Problem{
+		Code: deadletters.ExpiringCode, Severity: "warning", Partition: -1, Offset: -1,
+		Text: w.Expiry.Text, Advice: deadletters.ExpiringAdvice, Command: w.Expiry.Command,
+	})
 }
 
 // print prints nothing if w is nil.
@@ -97,6 +127,9 @@ func (w *waitingLetters) describe(now time.Time) string {
 	text += fmt.Sprintf("; %s is %s offset %d, written %s.", oldest, keyName(w.Oldest.Topic, w.Oldest.Partition), w.Oldest.Offset, ago(now, w.Oldest.Time))
 	if w.Error != "" {
 		text += "\n  The others could not be counted: " + w.Error
+	}
+	if w.Expiry != nil && !w.Expiry.Warning { // a warning is among the problems
+		text += "\n  " + w.Expiry.Text
 	}
 	return text
 }

@@ -24,7 +24,7 @@ func TestBrowser(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, *tab){
 		"mounts": testMounts, "group list": testGroupList, "worker": testWorker, "healthy": testHealthy, "broken": testBroken,
 		"empty": testEmpty, "keyboard": testKeyboard, "stale": testStale, "large": testLarge, "dead letters": testDeadLetters,
-		"dead letters in the group list": testDeadLettersInGroupList,
+		"dead letters in the group list": testDeadLettersInGroupList, "expiring dead letters": testExpiringDeadLetters,
 
 		"list with a cut broker": testListInOutage(testutil.Cut), "list with a frozen broker": testListInOutage(testutil.Freeze),
 		"unreadable group in the list": testUnreadableGroupInList, "paused topic": testPausedTopic, "copied command": testCopiedCommand,
@@ -110,7 +110,7 @@ func testDeadLetters(t *testing.T, p *tab) {
 		return nil
 	})
 	p.open(serve(t, New(m.Admin(), m.GroupID())).URL)
-	for _, text := range []string{"500 dead letters waiting", "The oldest is pay/", "marshal deadletters -group billing"} {
+	for _, text := range []string{"500 dead letters waiting", "The oldest is pay/", "can expire in 167h", "marshal deadletters -group billing"} {
 		p.await("#letters", text)
 	}
 	p.await("#problems", "Healthy")
@@ -124,6 +124,18 @@ func testDeadLetters(t *testing.T, p *tab) {
 	require.NoError(t, err)
 	p.await("#letters", "No dead letters waiting")
 	p.screenshot("no-letters")
+}
+
+func testExpiringDeadLetters(t *testing.T, p *tab) {
+	src := newFakeSource(2, 1, 2)
+	src.letters, src.lettersErr = []*marshal.DeadLetter{newDeadLetter(3, time.Now().Add(-100*time.Hour))}, nil
+	src.letters[0].Record.Topic, src.retention = "pay.dlq", &marshal.Retention{Time: 168 * time.Hour, Bytes: -1}
+	show(p, src)
+	for _, text := range []string{"1 problem", "Dead letters expiring", "can expire in 67h", "--entity-name pay.dlq --add-config retention.ms=-1"} {
+		p.await("#problems", text)
+	}
+	assert.Regexp(t, `^\(1\) `, p.eval("document.title"))
+	p.screenshot("expiring-letters")
 }
 
 func testDeadLettersInGroupList(t *testing.T, p *tab) {

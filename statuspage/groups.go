@@ -184,6 +184,9 @@ func (r *groupRow) view() rowView {
 	v, s := rowView{Name: r.name, Letters: r.counted.Load()}, r.summary.latest()
 	if !s.time.IsZero() {
 		v.summaryView, v.Time = &s.value, s.time.UnixMilli()
+		if v.Letters != nil && v.Letters.Warning != nil {
+			v.Warnings++
+		}
 	}
 	if s.err != nil {
 		v.Failure = errorText(s.err)

@@ -34,20 +34,55 @@ type lettersView struct {
 	Offset    int64  `json:"offset,string"`
 	Command   string `json:"command"`
 	Failure   string `json:"failure,omitempty"` // why the count is incomplete, or why there is no newer one
+
+	Expiry  string       `json:"expiry,omitempty"`  // how Kafka can delete them, unless Warning says so
+	Warning *problemView `json:"warning,omitempty"` // the page shows it among the group's problems
 }
 
 // letterCounter limits how much of the time a dead-letter topic is being read.
 type letterCounter struct {
-	last lettersView
-	due  time.Time
+	last       lettersView
+	due        time.Time
+	retentions map[string]knownRetention // by topic
+}
+
+// knownRetention is the last answer about a topic. A failure does not replace a success.
+type knownRetention struct {
+	marshal.Retention
+	err error
+	due time.Time
 }
 
 func (c *letterCounter) read(ctx context.Context, src source, group string) lettersView {
 	if start := time.Now(); !start.Before(c.due) {
-		v := countLetters(ctx, src, group)
-		c.record(v, time.Since(start))
+		v, tally := countLetters(ctx, src, group)
+		took := time.Since(start)
+		e := tally.Expiry(ctx, time.Now(), func(ctx context.Context, topic string) (deadletters.Retention, error) {
+			return c.retention(ctx, src, topic)
+		})
+		if e != nil && e.Warning {
+			v.Warning = &problemView{Code: deadletters.ExpiringCode, Severity: "warning", Text: e.Text, Advice: deadletters.ExpiringAdvice, Command: e.Command}
+		} else if e != nil {
+			v.Expiry = e.Text
+		}
+		c.record(v, took)
 	}
 	return c.last
+}
+
+// retention asks about a topic at most once in lettersRetry.
+func (c *letterCounter) retention(ctx context.Context, src source, topic string) (deadletters.Retention, error) {
+	known, asked := c.retentions[topic]
+	if !time.Now().Before(known.due) {
+		if r, err := src.Retention(ctx, topic); err == nil || !asked {
+			known.Retention, known.err = r, err
+		}
+		if known.due = time.Now().Add(lettersRetry); c.retentions == nil {
+			c.retentions = map[string]knownRetention{}
+		}
+		c.retentions[topic] = known
+	}
+	return deadletters.Retention(known.Retention), known.err
 }
 
 // record keeps a count, unless it is incomplete and says less than the last one.
@@ -67,7 +102,7 @@ func (c *letterCounter) record(v lettersView, took time.Duration) {
 }
 
 // countLetters reports a failure in the view, because the rest of the page does not depend on the count.
-func countLetters(ctx context.Context, src source, group string) lettersView {
+func countLetters(ctx context.Context, src source, group string) (lettersView, deadletters.Tally) {
 	var failure error // Count drops it if the time is up
 	fetched := false
 	ctx = reader.OnProgress(ctx, func() { fetched = true })
@@ -77,12 +112,12 @@ func countLetters(ctx context.Context, src source, group string) lettersView {
 				failure = err
 				return err
 			}
-			tally.Add(l.Record.Timestamp, deadletter.Origin{Topic: l.Topic, Partition: l.Partition, Offset: l.Offset}, l.Replaying)
+			tally.Add(&l.Record, deadletter.Origin{Topic: l.Topic, Partition: l.Partition, Offset: l.Offset}, l.Replaying)
 		}
 		return nil
 	})
 	if errors.Is(err, deadletters.ErrNoTopic) {
-		return lettersView{}
+		return lettersView{}, tally
 	}
 	v := lettersView{
 		HasTopic: true, Count: tally.Count, AtLeast: tally.Partial || err != nil, Replaying: tally.Replaying,
@@ -94,7 +129,7 @@ func countLetters(ctx context.Context, src source, group string) lettersView {
 	if failure != nil {
 		v.Failure = describeFailure(failure, fetched || tally.Count > 0)
 	}
-	return v
+	return v, tally
 }
 
 var withoutDeadline = strings.NewReplacer(context.DeadlineExceeded.Error()+" ", "", " ("+context.DeadlineExceeded.Error()+")", "")

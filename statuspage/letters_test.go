@@ -76,3 +76,40 @@ func TestLastDeadLetterCountOutlastsAnOutage(t *testing.T) {
 		})
 	}
 }
+
+func TestDeadLettersBecomeAWarningOnceHalfOfTheirTimeIsOver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		src := newFakeSource(1, 1, 1)
+		src.letters, src.lettersErr = []*marshal.DeadLetter{newDeadLetter(3, time.Now())}, nil
+		h := newHandler(src, "billing")
+		after := func(d time.Duration) lettersView {
+			time.Sleep(d)
+			return getView[lettersView](t, h, lettersURL)
+		}
+		denied := after(0)
+		assert.Equal(t, lettersView{HasTopic: true, Count: 1, Oldest: denied.Oldest, Partition: "pay/1", Offset: 3, Time: denied.Time, Command: denied.Command}, denied)
+
+		src.edit(func() { src.retention = &marshal.Retention{Time: time.Hour, Bytes: -1} })
+		assert.Empty(t, after(lettersInterval).Expiry, "brokers log each request that they deny")
+		early := after(lettersRetry)
+		assert.Contains(t, early.Expiry, "can expire in 59m27s")
+		assert.Nil(t, early.Warning)
+
+		src.edit(func() { src.retention = nil }) // a failure does not hide what is known
+		late := after(time.Hour / 2)
+		require.NotNil(t, late.Warning)
+		assert.Contains(t, late.Warning.Text, "can expire in 29m27s")
+		assert.Contains(t, late.Warning.Command, "retention.ms=-1")
+
+		src.edit(func() { src.retention = &marshal.Retention{Time: time.Hour, Bytes: -1} })
+		for range 3 {
+			time.Sleep(sampleInterval)
+			assert.Equal(t, 1, getView[struct{ Groups []struct{ Warnings int } }](t, h, "/?data=summaries").Groups[0].Warnings)
+		}
+
+		src.edit(func() { src.retention = &marshal.Retention{Time: -1, Bytes: -1} })
+		repaired := after(lettersRetry)
+		assert.Nil(t, repaired.Warning)
+		assert.Empty(t, repaired.Expiry)
+	})
+}

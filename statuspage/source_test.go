@@ -21,7 +21,8 @@ type fakeSource struct {
 	state      marshal.GroupState
 	changes    []marshal.OwnershipChange
 	letters    []*marshal.DeadLetter
-	lettersErr error // returned after the dead letters
+	lettersErr error              // returned after the dead letters
+	retention  *marshal.Retention // nil if it may not be read
 	err        error
 	hang       bool
 	reads      int
@@ -107,6 +108,15 @@ func (f *fakeSource) DeadLetters(ctx context.Context, _ string, _ marshal.DeadLe
 			yield(nil, err)
 		}
 	}
+}
+
+func (f *fakeSource) Retention(context.Context, string) (marshal.Retention, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.retention == nil {
+		return marshal.Retention{}, marshal.ErrAuthorization
+	}
+	return *f.retention, nil
 }
 
 // manyGroups is a source with healthy groups named g0, g1 and so on. A group that is not in letters has

@@ -43,6 +43,7 @@ type source interface {
 	State(ctx context.Context, group string) (marshal.GroupState, error)
 	History(ctx context.Context, group string, query marshal.HistoryQuery) (marshal.History, error)
 	DeadLetters(ctx context.Context, group string, filter marshal.DeadLetterFilter) iter.Seq2[*marshal.DeadLetter, error]
+	Retention(ctx context.Context, topic string) (marshal.Retention, error)
 }
 
 type handler struct {

@@ -346,7 +346,7 @@ func TestBatchErrorsTextIsShortAndDeterministic(t *testing.T) {
 
 func TestBatchErrorsErrIsNilUnlessAMessageFailed(t *testing.T) {
 	good, bad := new(marshal.Message), new(marshal.Message)
-	for _, none := range []marshal.BatchErrors{nil, {}, {good: nil}, {good: marshal.Permanent(nil), bad: nil}} {
+	for _, none := range []marshal.BatchErrors{nil, {}, {good: nil}, {good: nil, bad: nil}} {
 		assert.True(t, none.Err() == nil, "%#v", none)
 	}
 	failed := marshal.BatchErrors{good: nil, bad: errors.New("bad row")}

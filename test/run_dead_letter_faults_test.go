@@ -111,7 +111,8 @@ func TestAMisspelledDeadLetterTopicIsReportedWithTheNearestName(t *testing.T) {
 		assert.Equal(t, `dead-letter topic t.d is missing; did you mean "t.dead"?; the handler failed with an error`,
 			awaitCondition(t, w.m.State, 0, marshal.ConditionBlocked).Reason)
 		assert.ErrorContains(t, w.Healthy(), `did you mean "t.dead"?`)
-		assert.True(t, w.logs.WaitFor("warning", `will block their keys: topic t.d is missing (unknown topic or partition): create it or correct DeadLetterTopic; did you mean "t.dead"?`))
+		assert.True(t, w.logs.WaitFor("warning", `will block their keys: topic t.d is missing (unknown topic or partition): create it with retention.ms=-1, `+
+			`which keeps every dead letter on disk until you delete it, or correct DeadLetterTopic; did you mean "t.dead"?`))
 	})
 }
 

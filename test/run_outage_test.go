@@ -165,5 +165,4 @@ func TestRetryAfterAndUnavailableRetryWithoutAnError(t *testing.T) {
 			w.awaitPosition(1)
 		})
 	}
-	assert.NoError(t, marshal.Permanent(nil))
 }

@@ -519,7 +519,6 @@ func TestNewTestMessageHasATokenButCannotBeCommitted(t *testing.T) {
 	assert.EqualValues(t, 42, m.Clone().Token())
 	assert.NoError(t, m.Context().Err())
 	assert.ErrorIs(t, m.Commit(), marshal.ErrNotHandedOut)
-	assert.NoError(t, marshal.Permanent(nil))
 }
 
 func TestRunDoesNotKeepTheBatchesOfFailedMessages(t *testing.T) {

@@ -91,18 +91,6 @@ func (c *Client) requestDelete(ctx context.Context, name string) error {
 	return ErrIncomplete
 }
 
-// TopicSettings returns a topic's effective values of the settings that matter for a coordination topic.
-func (c *Client) TopicSettings(ctx context.Context, name string) (map[string]string, error) {
-	ctx, done := c.beginCall(ctx)
-	defer done()
-	var settings map[string]string
-	err := retryTemporary(ctx, func() (err error) {
-		settings, err = (&ensure{c: c, spec: TopicSpec{Name: name}}).describe(ctx)
-		return temporaryIf(Retriable(err) && !errors.Is(err, errPending), err)
-	})
-	return settings, c.endedOr(ctx, withACLHint(err, "DescribeConfigs", "topic", name))
-}
-
 // UnsafeSetting returns a setting, as name=value, for which EnsureTopic would refuse a topic, or "".
 func UnsafeSetting(settings map[string]string) string {
 	var unsafe string

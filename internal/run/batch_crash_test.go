@@ -105,11 +105,11 @@ func TestReplayedMessagesHaveBatchesOfTheirOwn(t *testing.T) {
 		var replaying atomic.Bool
 		var replayCalls atomic.Int64
 		h := startBatches(t, batchSetup{BatchConfig: limits{Size: 500}, prepare: func(h *batchHost) {
-			h.runner.reread = func(_ *fetch.Partition, _ context.Context, offsets []int64, each func(*record) bool) error {
+			h.runner.reread = func(_ *fetch.Partition, _ context.Context, offsets []int64, each func(*record) bool) (int, error) {
 				for _, offset := range offsets {
 					each(&record{Topic: "t", Offset: offset, Key: strconv.AppendInt(nil, offset%keys, 10)})
 				}
-				return nil
+				return 0, nil
 			}
 		}}, func(ctx context.Context, ms []*message) error {
 			if IsReplay(ctx) {

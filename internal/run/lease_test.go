@@ -104,9 +104,10 @@ func TestLeaseExpiryCancelsCallsOnlyWithCancelOnLeaseExpiry(t *testing.T) {
 					select {
 					case <-ctx.Done():
 						cause.Store(context.Cause(ctx))
+						return Permanent(ctx.Err())
 					case <-time.After(time.Minute):
+						return nil
 					}
-					return Permanent(ctx.Err())
 				},
 			})
 			h.expireIn(5 * time.Second)

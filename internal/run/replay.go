@@ -15,7 +15,7 @@ import (
 // A dead-letter replay delivers messages that the group has finished before. One goroutine per
 // partition reads them again, and enqueue adds them to the partition's queue along with new
 // messages. From there they are ordinary tasks, except that they end in an outcome and not in a
-// commit.
+// commit. A message that retention has removed is read from its dead letter; see replay_letters.go.
 
 // replayedPerLoad makes a replay and new messages take turns.
 const replayedPerLoad = 64
@@ -89,6 +89,7 @@ func (r *Runner[M]) readReplay(s *source[M]) {
 	p := s.partition
 	backoff := kafka.Backoff{Min: 50 * time.Millisecond, Max: 5 * time.Second}
 	var refused oversized
+	letters := letterReader{client: r.config.Client, buffer: p.Buffer, group: r.config.Group, overhead: taskBytes[M](), warn: p.Owner.Trouble}
 	for {
 		q, offsets, room, strict := r.awaitReplayRoom(s, refused)
 		if q == nil {
@@ -96,7 +97,7 @@ func (r *Runner[M]) readReplay(s *source[M]) {
 		}
 		var found []reread
 		refused = oversized{}
-		err := r.reread(p.Buffer, s.ctx, offsets, func(m *record) bool {
+		keep := func(m *record) bool {
 			f := reread{offset: offsets[len(found)]}
 			if m != nil {
 				bytes := size(m) + taskBytes[M]()
@@ -109,7 +110,11 @@ func (r *Runner[M]) readReplay(s *source[M]) {
 			}
 			found = append(found, f)
 			return room > 0
-		})
+		}
+		expired, err := r.reread(p.Buffer, s.ctx, offsets, keep)
+		if expired > 0 {
+			letters.read(s.ctx, q.asked, offsets[:expired], room, keep)
+		}
 		r.addReplayed(s, q, found)
 		if refused.bytes > r.config.Fetcher.Share()/2 {
 			p.Owner.Trouble(refused.offset, nil, fmt.Sprintf("%s: the replay of offset %d waits for memory, which other unfinished messages hold; "+

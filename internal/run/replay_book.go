@@ -24,6 +24,7 @@ type replayBook struct {
 // replayRequest is a request with what this owner knows of it.
 type replayRequest struct {
 	*extension.ReplayRequest                           // the version that was last compared with outcomes
+	asked                    *extension.ReplayRequest  // the first version, which may be read without the lock
 	outcomes                 []extension.ReplayOutcome // ahead of the group's until they are reported
 	messages                 []*replayed               // by entry; nil until it is read
 	next                     int                       // the first entry that has not been read
@@ -55,7 +56,7 @@ func (p *replayBook) follow(requests []*extension.ReplayRequest) (results []exte
 	}
 	for _, q := range requests {
 		if unknown[q.ID] != nil && !q.Finished() {
-			kept = append(kept, &replayRequest{ReplayRequest: q, outcomes: slices.Clone(q.Outcomes), messages: make([]*replayed, len(q.Entries))})
+			kept = append(kept, &replayRequest{ReplayRequest: q, asked: q, outcomes: slices.Clone(q.Outcomes), messages: make([]*replayed, len(q.Entries))})
 		}
 	}
 	p.requests = kept

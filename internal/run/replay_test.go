@@ -37,13 +37,13 @@ func startReplayHost(t *testing.T, config Config[message], n int, keys int64, va
 }
 
 func (h *fakeHost) rereadWith(keys int64, valueBytes int) {
-	h.runner.reread = func(_ *fetch.Partition, _ context.Context, offsets []int64, each func(*record) bool) error {
+	h.runner.reread = func(_ *fetch.Partition, _ context.Context, offsets []int64, each func(*record) bool) (int, error) {
 		for _, offset := range offsets {
 			if !each(&record{Topic: "t", Offset: offset, Key: binary.AppendVarint(nil, offset%keys), Value: make([]byte, valueBytes)}) {
 				break
 			}
 		}
-		return nil
+		return 0, nil
 	}
 }
 

@@ -6,7 +6,7 @@ import { patch } from "./dom.js";
 import { Feed, pollNow } from "./feed.js";
 import { groupsView } from "./groups.js";
 import { headerView } from "./header.js";
-import { lettersView, noLettersWait } from "./letters.js";
+import { lettersView, noLettersWait, withWarning } from "./letters.js";
 import { filteredPartitions, isSelected, mapView } from "./map.js";
 import { membersView } from "./members.js";
 import { prepareHistory, prepareState } from "./model.js";
@@ -53,7 +53,7 @@ function content() {
   if (!data) return [!error && note("Reading the coordination topic…")];
   if (!group) return [groupsView(groups, summaries)];
   return [
-    problemsView(data, noLettersWait(letters.data, state.now)),
+    problemsView(withWarning(data, letters.data), noLettersWait(letters.data, state.now)),
     lettersView(letters.data, state.now),
     totalsView(data),
     membersView(data),
@@ -69,7 +69,8 @@ const mainFeed = () => state ?? (groups.data ? summaries : groups);
 function titlePrefix(feed) {
   if (choices.frozen) return "(frozen) ";
   if (feed.stale || (feed.old && document.hidden)) return feed.data ? "(stale) " : "(no data) ";
-  return feed.data?.trouble?.length > 0 ? `(${feed.data.trouble.length}) ` : "";
+  const problems = feed.data?.trouble ? withWarning(feed.data, letters.data).trouble.length : 0;
+  return problems > 0 ? `(${problems}) ` : "";
 }
 
 function renderHeader() {

@@ -1,4 +1,4 @@
-// The group's waiting dead letters. They block nothing, so they do not count as problems.
+// The group's waiting dead letters. They block nothing, so they are no problem until they are about to expire.
 
 import { h } from "./dom.js";
 import { count, duration, exact, offset } from "./format.js";
@@ -13,6 +13,13 @@ export const noLettersWait = (letters, now) => letters?.count === 0 && !letters.
 
 export const isCounted = ({ count: waiting, atLeast }) => waiting > 0 || !atLeast;
 
+// Returns a group's state with the warning of its dead letters, if they have one.
+export function withWarning(state, letters) {
+  if (!letters?.warning) return state;
+  const trouble = [...state.trouble, letters.warning];
+  return { ...state, trouble, problems: [...trouble, ...state.problems.filter((problem) => problem.severity === "info")] };
+}
+
 // Returns nothing for a group without a dead-letter topic.
 export function lettersView(letters, now) {
   if (!letters?.hasTopic) return null;
@@ -24,6 +31,7 @@ export function lettersView(letters, now) {
       `The oldest${atLeast ? " found" : ""} is ${letters.partition} offset ${offset(letters.offset)}, `,
       `written ${duration(now - letters.oldest)} ago.`,
       replaying > 0 && ` A replay is under way for ${exact(replaying)}.`),
+    letters.expiry && h("p", {}, letters.expiry),
     waiting > 0 && note("See their errors, then replay them after a fix, or discard them:"),
     waiting === 0 && atLeast && note(!failure && "None was found before the count ran out of time. ", "To count them all:"),
     (waiting > 0 || atLeast) && h("code", {}, letters.command));

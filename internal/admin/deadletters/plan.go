@@ -38,11 +38,16 @@ type entry struct {
 	control.ReplayItem
 	outcome      extension.ReplayOutcome // pending, unless it is known that asking the owner is useless
 	requested    bool
-	compared     bool  // Compare has read all that decides whether it is superseded
-	supersededBy int64 // the offset of a later message, or 0
+	compared     bool   // Compare has read all that decides whether it is superseded
+	supersededBy int64  // the offset of a later message, or 0
+	keyHash      uint64 // of its dead letter; 0 for a null key
+	expired      bool   // it is known to be below the start of its partition, and has a dead letter
 }
 
 func (e *entry) superseded() bool { return e.supersededBy > 0 }
+
+// doubtful reports whether a message that superseded e may have expired as well.
+func (e *entry) doubtful() bool { return e.expired && e.keyHash != 0 && !e.superseded() }
 
 // Plan selects up to limit of the waiting dead letters. validTopic checks a topic name.
 func (b *Backlog) Plan(ctx context.Context, limit int, match func(Waiting) bool, validTopic func(string) error) (*Plan, error) {
@@ -53,6 +58,9 @@ func (b *Backlog) Plan(ctx context.Context, limit int, match func(Waiting) bool,
 			Key: lease.Key{Topic: w.Source.Topic, Partition: w.Source.Partition}, Offset: w.Source.Offset,
 			Fingerprint: extension.Fingerprint(w.Source.Timestamp, w.Record.Key, w.Record.Value), Letter: w.Letter, WaitingAt: b.Marks.Position(),
 		}}
+		if w.Record.Key != nil {
+			e.keyHash = keyHash(w.Record)
+		}
 		if validTopic(e.Key.Topic) != nil || e.Key.Partition < 0 || e.Offset < 0 { // its headers name no message
 			e.Key.Topic, e.outcome = fmt.Sprintf("%.*s", lease.MaxTopicName, e.Key.Topic), extension.ReplayGone
 			e.compared = true
@@ -92,7 +100,7 @@ func (p *Plan) AddMessage(key lease.Key, offset int64) {
 }
 
 // Compare reads each source partition from its first selected message, to find the messages that
-// are gone, differ from their dead letter, or are superseded.
+// are gone, have expired, differ from their dead letter, or are superseded.
 //
 // A message is superseded if its partition has a later one with the same key that is not itself a
 // waiting dead letter. The committed offset does not matter: the group may handle the later message
@@ -102,10 +110,11 @@ func (p *Plan) AddMessage(key lease.Key, offset int64) {
 // level is not recorded, and leaving a message out for one that the group never gets would lose it.
 // The selected messages may be such records themselves, unless readCommitted is set.
 func (p *Plan) Compare(ctx context.Context, client *kafka.Client, readCommitted bool) error {
-	byKey := map[lease.Key][]*entry{}
+	byKey, all := map[lease.Key][]*entry{}, []*entry{}
 	for i := range p.entries {
 		if e := &p.entries[i]; e.outcome == extension.ReplayPending {
 			byKey[e.Key], e.outcome = append(byKey[e.Key], e), extension.ReplayGone // until it is found
+			all = append(all, e)
 		}
 	}
 	topics := map[string]kafka.Topic{}
@@ -128,7 +137,8 @@ func (p *Plan) Compare(ctx context.Context, client *kafka.Client, readCommitted 
 		}
 		reader.ReportProgress(ctx) // an empty partition or a deleted topic takes no fetch
 	}
-	return nil
+	findExpired(ctx, client, all) // a scan passes over what retention removes meanwhile
+	return ctx.Err()
 }
 
 // comparePartition compares the entries of one source partition, whose span is not measured yet.
@@ -138,9 +148,13 @@ func (p *Plan) comparePartition(ctx context.Context, client *kafka.Client, span 
 		return err
 	}
 	span = measured[0]
-	span.From = max(span.From, entries[0].Offset)
 	c := comparison{key: entries[0].Key, waiting: p.waiting, ahead: entries, latest: map[uint64][]*entry{}}
-	span.VisitUncommitted = c.find
+	for _, e := range entries {
+		if e.noteStart(span.From); e.doubtful() {
+			c.latest[e.keyHash] = append(c.latest[e.keyHash], e)
+		}
+	}
+	span.From, span.VisitUncommitted = max(span.From, entries[0].Offset), c.find
 	return reader.Scan(ctx, client, span, c.visit)
 }
 
@@ -149,7 +163,7 @@ type comparison struct {
 	key     lease.Key
 	waiting map[position]uint64
 	ahead   []*entry            // not reached yet, by offset
-	latest  map[uint64][]*entry // found and not superseded so far, by the hash of their key
+	latest  map[uint64][]*entry // found or expired, and not superseded so far, by the hash of their key
 }
 
 // visit lets m supersede the earlier messages of its key, and then calls find.
@@ -193,10 +207,12 @@ func fingerprintOf(m *sarama.ConsumerMessage) uint64 {
 // Request is a Plan, divided into what the owners are asked for and the rest.
 type Request struct {
 	Items      []control.ReplayItem
-	Superseded int // among all selected messages
+	Superseded int // among all selected messages, including the doubtful ones
 	Omitted    int // superseded, and therefore not in Items
 
+	asked      []*entry // those of Items
 	impossible []*entry // gone or different
+	doubtful   int
 }
 
 // Request divides the plan. A message of an unfinished replay is not omitted, because its owner will
@@ -205,16 +221,21 @@ func (p *Plan) Request(omitSuperseded bool) *Request {
 	r := &Request{Items: make([]control.ReplayItem, 0, len(p.entries))}
 	for i := range p.entries {
 		e := &p.entries[i]
-		if e.superseded() {
+		doubtful := e.doubtful() && !e.requested
+		if doubtful {
+			r.doubtful++
+		}
+		superseded := e.superseded() || doubtful
+		if superseded {
 			r.Superseded++
 		}
 		switch {
 		case e.outcome != extension.ReplayPending:
 			r.impossible = append(r.impossible, e)
-		case e.superseded() && omitSuperseded && !e.requested:
+		case superseded && omitSuperseded && !e.requested:
 			r.Omitted++
 		default:
-			r.Items = append(r.Items, e.ReplayItem)
+			r.Items, r.asked = append(r.Items, e.ReplayItem), append(r.asked, e)
 		}
 	}
 	return r

@@ -143,7 +143,7 @@ func TestReplayDetectsSourceMessagesThatAreGoneOrDifferFromTheDeadLetter(t *test
 		p.writeDeadLetter(m, deadletter.Failure{Group: "g"})
 	}
 	assert.ElementsMatch(t, []string{
-		"t@0 gone", "t@1 pending", "t@1 differs", "t@1 differs", "t@1 differs", "t@2 gone", "t@1 gone", "t@1 gone", "@1 gone", "missing@1 gone",
+		"t@0 pending", "t@1 pending", "t@1 differs", "t@1 differs", "t@1 differs", "t@2 gone", "t@1 gone", "t@1 gone", "@1 gone", "missing@1 gone",
 	}, outcomes(p.plan(100, Filter{}).Request(false)))
 }
 

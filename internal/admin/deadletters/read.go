@@ -1,7 +1,8 @@
 // Package deadletters is Admin's view of a dead-letter topic. It reads the topic (read.go), groups
 // dead letters by error (summary.go), and chooses which dead letters to replay (plan.go) or discard
-// (discard.go). survey.go records what such a choice has seen. generation.go notices the re-creation of
-// a topic without an ID. internal/run/deadletter defines what Run writes to that topic.
+// (discard.go). survey.go records what such a choice has seen. expired.go explains the replay of messages
+// that retention has removed, and retention.go says when the dead letters themselves expire. generation.go
+// notices the re-creation of a topic without an ID. internal/run/deadletter defines what Run writes to that topic.
 package deadletters
 
 import (

@@ -13,13 +13,18 @@ type Survey struct {
 	Waiting int      // all that were read, selected or not
 	Errors  *Summary // if it is set, it receives those that a replay selects, or that a discard takes
 
+	// These count the messages of a replay that retention has removed.
+	Expired    int // replayed from their dead letters, as far as Plan.Compare has found them
+	Doubtful   int // counted as superseded, because that cannot be ruled out
+	Unreadable int // gone, because their owners could not use the dead letters
+
 	plan *Plan
 }
 
 type surveyKey struct{}
 
-// WithSurvey returns a context under which Backlog.Plan and Backlog.Discards fill in s. That has no
-// effect on what they select.
+// WithSurvey returns a context under which Backlog.Plan, Backlog.Discards and Request.Explain fill in s.
+// That has no effect on what they select.
 func WithSurvey(ctx context.Context, s *Survey) context.Context {
 	return context.WithValue(ctx, surveyKey{}, s)
 }
@@ -44,6 +49,7 @@ type Verdict struct {
 	Known      bool
 	Superseded bool
 	By         int64 // the offset of the first message that supersedes it
+	Expired    bool  // it is unknown because retention has removed the message
 }
 
 // Verdicts holds a Verdict for each dead letter that was compared with its source partition.
@@ -68,7 +74,7 @@ func (s *Survey) Verdicts() Verdicts {
 	}
 	for i := range s.plan.entries {
 		if e := &s.plan.entries[i]; e.compared || e.superseded() {
-			v[recordID{e.Letter.Topic, e.Letter.Partition, e.Letter.Offset}] = Verdict{true, e.superseded(), e.supersededBy}
+			v[recordID{e.Letter.Topic, e.Letter.Partition, e.Letter.Offset}] = Verdict{!e.doubtful(), e.superseded(), e.supersededBy, e.doubtful()}
 		}
 	}
 	return v

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"time"
 
+	"github.com/IBM/sarama"
+
 	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 )
 
@@ -18,10 +20,19 @@ type Tally struct {
 	Partial   bool // the count was stopped at TallyLimit
 	Oldest    time.Time
 	Source    deadletter.Origin // of the oldest
+
+	oldestByTopic map[string]time.Time
 }
 
-// Add counts a dead letter.
-func (t *Tally) Add(written time.Time, source deadletter.Origin, replaying bool) {
+// Add counts a record of a dead-letter topic.
+func (t *Tally) Add(record *sarama.ConsumerMessage, source deadletter.Origin, replaying bool) {
+	written := record.Timestamp
+	if t.oldestByTopic == nil {
+		t.oldestByTopic = map[string]time.Time{}
+	}
+	if oldest := t.oldestByTopic[record.Topic]; oldest.IsZero() || !written.IsZero() && written.Before(oldest) {
+		t.oldestByTopic[record.Topic] = written
+	}
 	if t.Count == 0 || written.Before(t.Oldest) {
 		t.Oldest, t.Source = written, source
 		t.Source.Topic = source.Topic[:min(len(source.Topic), deadletter.MaxError)]

@@ -12,6 +12,22 @@ import (
 
 var plainWord = regexp.MustCompile(`^[\w@+:,./-]+$`)
 
+const (
+	kafkaGroupsTool  = "kafka-consumer-groups.sh"
+	kafkaConfigsTool = "kafka-configs.sh"
+)
+
+// IsKafkaCommand reports whether a problem's command runs one of Kafka's tools, whose connection flags
+// differ from those of marshal.
+func IsKafkaCommand(command string) bool {
+	return strings.HasPrefix(command, kafkaGroupsTool+" ") || strings.HasPrefix(command, kafkaConfigsTool+" ")
+}
+
+// AlterTopicCommand returns the command that gives a topic some settings, which must need no quotes.
+func AlterTopicCommand(topic, settings string) string {
+	return kafkaConfigsTool + " --alter --entity-type topics" + Flag("-entity-name", topic) + " --add-config " + settings
+}
+
 // Flag returns a space, a flag and its value, quoted so that a shell passes the value on unchanged.
 func Flag(name, value string) string {
 	if strings.HasPrefix(value, "-") {

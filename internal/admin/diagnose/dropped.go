@@ -1,8 +1,6 @@
 package diagnose
 
 import (
-	"strings"
-
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -83,9 +81,3 @@ func (g *Group) noSubscriber(topic string) Problem {
 	p.Command = kafkaGroupsTool + " --delete-offsets" + Flag("-group", g.name) + Flag("-topic", topic)
 	return p
 }
-
-const kafkaGroupsTool = "kafka-consumer-groups.sh"
-
-// IsKafkaCommand reports whether a problem's command runs Kafka's tool, whose connection flags differ
-// from those of marshal.
-func IsKafkaCommand(command string) bool { return strings.HasPrefix(command, kafkaGroupsTool+" ") }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/IBM/sarama"
@@ -21,46 +22,64 @@ const (
 	rereadDistance = 2000
 )
 
+// Place names a partition of any topic.
+type Place struct {
+	Topic     string
+	TopicID   [16]byte
+	Partition int32
+}
+
 // Reread reads some offsets again with one request, at the Fetcher's isolation level. It leaves the
 // queue and the position alone. The offsets must be ascending and distinct.
 //
 // It calls each for the offsets in order, until each returns false or the response ends. The message
-// is nil if the offset holds none, and is valid during the call. After an error the caller should try
+// is nil if the offset holds none, and is valid during the call. If the first offsets are below the
+// start of the partition, Reread only returns their number. After an error the caller should try
 // again; Reread has reported it to the Owner.
-func (p *Partition) Reread(ctx context.Context, offsets []int64, each func(*sarama.ConsumerMessage) bool) error {
+func (p *Partition) Reread(ctx context.Context, offsets []int64, each func(*sarama.ConsumerMessage) bool) (expired int, err error) {
+	f := p.fetcher
+	ctx, release := f.config.Client.Hold(ctx)
+	defer release()
+	problem := Problem{Key: "replay " + p.String(), Period: f.retryPeriod() + rereadWait, Began: time.Now()}
+	expired, err = p.RereadFrom(ctx, Place{p.topic, p.topicID, p.id}, offsets, each)
+	if err == nil || ctx.Err() != nil || p.Closed() {
+		f.config.Problems.Clear(problem.Key)
+		return expired, err
+	}
+	f.RefreshMetadata()
+	problem.What, problem.Err = fmt.Sprintf("%s cannot be read at offset %d for a replay", p, offsets[0]), err
+	p.owner.Report(offsets[0], problem)
+	return 0, err
+}
+
+// RereadFrom is like Reread for any partition whose metadata the client has. The response counts as
+// memory of p. It reports no error to the Owner.
+func (p *Partition) RereadFrom(ctx context.Context, from Place, offsets []int64, each func(*sarama.ConsumerMessage) bool) (expired int, err error) {
 	f := p.fetcher
 	ctx, release := f.config.Client.Hold(ctx)
 	defer release()
 	if p.Closed() { // its offsets may be those of another cluster
-		return kafka.ErrClosed
+		return 0, kafka.ErrClosed
 	}
 	select {
 	case f.rereads <- struct{}{}:
 		defer func() { <-f.rereads }()
 	case <-ctx.Done():
-		return ctx.Err()
+		return 0, ctx.Err()
 	}
-	problem := Problem{Key: "replay " + p.String(), Period: f.retryPeriod() + rereadWait, Began: time.Now()}
-	part, err := p.fetchAgain(ctx, offsets)
+	part, err := p.fetchAgain(ctx, from, offsets)
 	if errors.Is(err, kafka.ErrOutOfRange) {
-		err = p.passOutOfRange(ctx, offsets, each, err)
-	} else if err == nil {
-		err = p.pick(part, offsets, each)
+		return p.passOutOfRange(ctx, from, offsets, each, err)
+	} else if err != nil {
+		return 0, err
 	}
-	if err == nil || ctx.Err() != nil {
-		f.config.Problems.Clear(problem.Key)
-		return err
-	}
-	f.RefreshMetadata()
-	problem.What, problem.Err = fmt.Sprintf("%s cannot be read at offset %d for a replay", p, offsets[0]), err
-	p.owner.Report(offsets[0], problem)
-	return err
+	return 0, p.pick(part, from, offsets, each)
 }
 
 // fetchAgain fetches from the first of the offsets on.
-func (p *Partition) fetchAgain(ctx context.Context, offsets []int64) (*kafka.FetchedPart, error) {
+func (p *Partition) fetchAgain(ctx context.Context, from Place, offsets []int64) (*kafka.FetchedPart, error) {
 	config := &p.fetcher.config
-	leader, ok := config.Client.Leader(p.topic, p.id)
+	leader, ok := config.Client.Leader(from.Topic, from.Partition)
 	if !ok {
 		return nil, errNoLeader
 	}
@@ -69,7 +88,7 @@ func (p *Partition) fetchAgain(ctx context.Context, offsets []int64) (*kafka.Fet
 		size = budget.MinPartBytes
 	}
 	request := kafka.FetchPart{
-		Topic: p.topic, TopicID: p.topicID, Partition: p.id, Offset: offsets[0], LeaderEpoch: leader.LeaderEpoch, LastEpoch: -1,
+		Topic: from.Topic, TopicID: from.TopicID, Partition: from.Partition, Offset: offsets[0], LeaderEpoch: leader.LeaderEpoch, LastEpoch: -1,
 		MaxBytes: int32(max(min(size, config.MaxBytes, config.MaxBufferedBytes/4/maxRereads), 1)),
 	}
 	part, err := p.fetchFrom(ctx, leader.Leader, request)
@@ -104,7 +123,7 @@ func (p *Partition) fetchFrom(ctx context.Context, broker int32, request kafka.F
 }
 
 // pick passes on the offsets that a response covers.
-func (p *Partition) pick(part *kafka.FetchedPart, offsets []int64, each func(*sarama.ConsumerMessage) bool) error {
+func (p *Partition) pick(part *kafka.FetchedPart, from Place, offsets []int64, each func(*sarama.ConsumerMessage) bool) error {
 	p.Hold(part.Size())
 	defer func() {
 		if p.Release(part.Size()) {
@@ -114,7 +133,7 @@ func (p *Partition) pick(part *kafka.FetchedPart, offsets []int64, each func(*sa
 	}()
 	var decoder records.Reader
 	decoder.Reset(part.Records, records.Options{
-		Topic: p.topic, Partition: p.id, From: offsets[0], ReadCommitted: p.fetcher.config.ReadCommitted, Aborted: part.Aborted,
+		Topic: from.Topic, Partition: from.Partition, From: offsets[0], ReadCommitted: p.fetcher.config.ReadCommitted, Aborted: part.Aborted,
 		MaxBatchBytes: p.fetcher.config.MaxBatchBytes,
 	})
 	left := offsets
@@ -145,24 +164,27 @@ func (p *Partition) pick(part *kafka.FetchedPart, offsets []int64, each func(*sa
 	return nil
 }
 
-// passOutOfRange passes on the leading offsets that the partition does not have. It returns cause if
-// there are none.
-func (p *Partition) passOutOfRange(ctx context.Context, offsets []int64, each func(*sarama.ConsumerMessage) bool, cause error) error {
+// passOutOfRange counts the offsets below the start of the partition, or passes all on if they are beyond
+// its end. It returns cause if the partition has the first offset.
+func (p *Partition) passOutOfRange(ctx context.Context, from Place, offsets []int64, each func(*sarama.ConsumerMessage) bool, cause error) (expired int, err error) {
 	bounds := p.fetcher.config.Client.Offsets(ctx, []kafka.OffsetQuery{
-		{Topic: p.topic, Partition: p.id, At: sarama.OffsetOldest}, {Topic: p.topic, Partition: p.id, At: sarama.OffsetNewest},
+		{Topic: from.Topic, Partition: from.Partition, At: sarama.OffsetOldest}, {Topic: from.Topic, Partition: from.Partition, At: sarama.OffsetNewest},
 	})
 	if err := cmp.Or(bounds[0].Err, bounds[1].Err); err != nil || bounds[1].Offset < 0 {
-		return cmp.Or(err, cause)
+		return 0, cmp.Or(err, cause)
 	}
-	for _, offset := range offsets {
-		if bounds[0].Offset <= offset && offset < bounds[1].Offset {
+	if expired, _ = slices.BinarySearch(offsets, bounds[0].Offset); expired > 0 {
+		return expired, nil
+	}
+	if offsets[0] < bounds[1].Offset {
+		return 0, cause
+	}
+	for range offsets {
+		if !each(nil) {
 			break
 		}
-		if cause = nil; !each(nil) {
-			break
-		}
 	}
-	return cause
+	return 0, nil
 }
 
 // FinishedNow returns a function that reports whether an offset needed no more delivery when

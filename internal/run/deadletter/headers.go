@@ -11,6 +11,7 @@ import (
 	"math"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/IBM/sarama"
 )
@@ -108,6 +109,19 @@ func Parse(headers []*sarama.RecordHeader) (Info, bool) {
 		info.First = first.origin(sourceHeaders)
 	}
 	return info, true
+}
+
+// Original rebuilds the message that failed from its dead letter, whose memory it shares. The headers
+// of an earlier round are lost, because Headers has replaced them.
+func (i Info) Original(letter *sarama.ConsumerMessage) *sarama.ConsumerMessage {
+	m := &sarama.ConsumerMessage{
+		Topic: i.Source.Topic, Partition: i.Source.Partition, Offset: i.Source.Offset,
+		Key: letter.Key, Value: letter.Value, Headers: slices.DeleteFunc(slices.Clone(letter.Headers), isOwn),
+	}
+	if i.Source.Timestamp >= 0 {
+		m.Timestamp = time.UnixMilli(i.Source.Timestamp)
+	}
+	return m
 }
 
 func isOwn(h *sarama.RecordHeader) bool { return slices.Contains(ownHeaders, string(h.Key)) }

@@ -113,7 +113,7 @@ func (l *lifetime) replay(g *ledger) {
 	defer l.locked(func() { l.replaying = false })
 	l.removeDeadLetters("Replay", func(ctx context.Context, admin *marshal.Admin) (int, error) {
 		result, err := admin.Replay(ctx, "g", deadLetterFilterOf(g), marshal.ReplayOptions{})
-		return result.Selected - result.Gone - result.Unfinished, err
+		return result.Selected - result.Unfinished, err
 	})
 }
 

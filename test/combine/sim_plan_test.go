@@ -26,6 +26,7 @@ type plan struct {
 	Killers       int  // how many other messages may do that
 	PostponeOneIn int  // one in this many messages is postponed a few times, whatever its fate; 0 for none
 	LongPostponed int  // this many messages of each partition, after the first, are postponed until longPostponedDue
+	Expiry        bool // retention removes committed messages
 
 	Consumer marshal.ConsumerOptions
 	Run      marshal.RunOptions
@@ -103,6 +104,7 @@ func newPlan(seed uint64) plan {
 	p.chooseDistance(rand.New(rand.NewPCG(seed, 9)))
 	p.choosePostponements(rand.New(rand.NewPCG(seed, 2)))
 	p.choosePropagationEvents(rand.New(rand.NewPCG(seed, 3)))
+	p.chooseExpiry(rand.New(rand.NewPCG(seed, 10)))
 	return p
 }
 

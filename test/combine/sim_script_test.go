@@ -105,6 +105,9 @@ func (s *simulation) step(number int) {
 		s.join()
 	}
 	time.Sleep(after)
+	if oneIn(r, 5) {
+		s.expire(r)
+	}
 	s.checkLimits()
 }
 
@@ -168,6 +171,7 @@ func (s *simulation) replayEverything() bool {
 	if s.Callback {
 		return true
 	}
+	s.expire(s.rng(decideStep, s.Steps, 0))
 	ctx, cancel := context.WithCancel(bg)
 	defer cancel()
 	done := make(chan struct{})

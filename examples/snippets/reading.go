@@ -41,7 +41,7 @@ func runOrders(ctx context.Context, m *marshal.Marshaler, handle marshal.Handler
 		Timeout:         30 * time.Second, // for one call; keep it below DrainTimeout
 		MaxOutage:       time.Hour,        // retry gently while nearly all messages fail
 		MaxCrashes:      3,                // a message that kills the process is a dead letter
-		DeadLetterTopic: "orders.dlq",     // create this topic first
+		DeadLetterTopic: "orders.dlq",     // create this topic first, with retention.ms=-1
 	})
 }
 

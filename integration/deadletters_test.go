@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -19,7 +20,7 @@ import (
 )
 
 // rejectAll produces records with franz-go, and starts a consumer that turns each of them into a dead
-// letter. The consumer runs until the test ends.
+// letter, but accepts it in a replay. The consumer runs until the test ends.
 func (s *fixture) rejectAll(deadLetterTopic string, records []*kgo.Record) *marshal.Consumer {
 	t, source := s.t, s.topic("source", 1, nil)
 	producer, err := kgo.NewClient(kgo.SeedBrokers(s.addrs...), kgo.DefaultProduceTopic(source),
@@ -32,7 +33,15 @@ func (s *fixture) rejectAll(deadLetterTopic string, records []*kgo.Record) *mars
 	t.Cleanup(m.Terminate)
 	c, err := m.NewConsumer([]string{source}, marshal.ConsumerOptions{})
 	require.NoError(t, err)
-	reject := func(context.Context, *marshal.Message) error { return marshal.Permanent(errors.New("rejected")) }
+	reject := func(ctx context.Context, m *marshal.Message) error {
+		if !marshal.IsReplay(ctx) {
+			return marshal.Permanent(errors.New("rejected"))
+		}
+		r := records[m.Offset]
+		assert.Equal(t, [][]byte{r.Key, r.Value}, [][]byte{m.Key, m.Value})
+		assert.Equal(t, r.Timestamp.UnixMilli(), m.Timestamp.UnixMilli())
+		return nil
+	}
 	var running sync.WaitGroup
 	running.Go(func() {
 		assert.NoError(t, c.Run(t.Context(), reject, marshal.RunOptions{DeadLetterTopic: deadLetterTopic}))
@@ -88,6 +97,28 @@ func TestDeadLettersAreReadableByFranzGo(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestExpiredMessagesAreReplayedFromTheirDeadLetters(t *testing.T) {
+	runInParallel(t)
+	s := newFixture(t)
+	records := []*kgo.Record{{}, {Key: []byte{}, Value: []byte{}}}
+	for i := range 100 {
+		records = append(records, kgo.KeyStringRecord(strconv.Itoa(i), "v"))
+	}
+	dead := s.topic("dead", 3, map[string]string{"retention.ms": "3600000"})
+	c := s.rejectAll(dead, records)
+	s.wait("the dead letters", func() bool { return c.Stats().DeadLettered == int64(len(records)) })
+	require.NoError(t, s.admin.DeleteRecords(records[0].Topic, map[int32]int64{0: 50}))
+
+	operator := s.marshaler("operator")
+	defer operator.Terminate()
+	result, err := operator.Admin().Replay(s.within(patience), s.group, marshal.DeadLetterFilter{DeadLetterTopic: dead}, marshal.ReplayOptions{})
+	require.NoError(t, err)
+	assert.Equal(t, len(records), result.Handled)
+	retention, err := operator.Admin().Retention(s.within(patience), dead)
+	require.NoError(t, err)
+	assert.Equal(t, marshal.Retention{Time: time.Hour, Bytes: -1}, retention)
 }
 
 func TestCompactedDeadLetterTopicBlocksOnlyNullKeys(t *testing.T) {

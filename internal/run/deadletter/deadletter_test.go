@@ -135,3 +135,9 @@ func TestDeadLetterTopicThatRefusesWritesIsNotReportedAsMissing(t *testing.T) {
 		assert.Equal(t, refusal != kerr.MessageTooLarge && refusal != kerr.InvalidRecord, shared)
 	}
 }
+
+func TestHintForAMissingTopicNamesItsRetention(t *testing.T) {
+	err := &MissingError{Topic: "dlq", Err: kafka.ErrUnknownTopic}
+	assert.ErrorContains(t, err, "create it with retention.ms=-1, which keeps every dead letter on disk")
+	assert.Equal(t, "dead-letter topic dlq is missing; create it with retention.ms=-1", Reason(err, 100))
+}

@@ -237,6 +237,39 @@ func TestUnreadableDeadLetterTopicHoldsUpNothing(t *testing.T) {
 	}
 }
 
+func TestHungDeadLetterBrokerDelaysAReplayOnlyOnce(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		const partitions, each = 8, 20
+		b := &replayEnv{testEnv: newEnvWith(t, testutil.WithBrokers(2), testutil.WithTopic("t", partitions), testutil.WithTopic("dead", 4))}
+		m := b.marshaler("a")
+		b.admin = b.marshaler("operator").Admin()
+		for topic, node := range map[string]int32{"t": 0, "dead": 1, MarshalTopic: 0} {
+			for _, p := range b.Kfake().PartitionInfos(topic) {
+				require.NoError(t, b.Kfake().MoveTopicPartition(topic, p.Partition, node))
+			}
+		}
+		for p := range int32(partitions) {
+			b.produce(p, each)
+		}
+		c, _ := b.run(m, ConsumerOptions{}, new(deliveries).handle)
+		for p := range int32(partitions) {
+			b.WaitCommitted("t", p, each)
+			if p > 0 {
+				require.NoError(t, b.DeleteRecords("t", p, each/2))
+			}
+		}
+		fault := b.Faults().Add(testutil.Fault{Client: "a", Nodes: []int32{1}, Keys: []kmsg.Key{kmsg.Fetch}, Do: testutil.Freeze})
+		time.AfterFunc(time.Second, func() { assert.EqualValues(t, each, c.Stats().Handled, "nothing of partition 0 has expired") })
+		began := time.Now()
+		const expired = (partitions - 1) * each / 2
+		assert.Equal(t, expired, b.replayAll().Gone)
+		assert.WithinRange(t, time.Now(), began.Add(20*time.Second), began.Add(21*time.Second))
+
+		fault.Remove()
+		assert.Equal(t, expired, b.replayAll().Handled)
+	})
+}
+
 func TestReplayWaitsForANewLeaderOfTheDeadLetterTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newReplayEnv(t, 1)

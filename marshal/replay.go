@@ -25,8 +25,9 @@ need Read permission on the dead-letter topic.
 A replayed message can be OLDER than messages that its key has seen since, and overwrite their
 effect. -n counts these superseded messages, and -no-superseded leaves them out. Both flags read the
 source partitions, which needs Read permission on them. marshal deadletters -superseded lists them.
-An expired message with a key counts too, because a later one may have expired as well.
 ` + supersededAdvice + `
+Any other expired message with a key is possibly superseded, because a later one may have expired too.
+-no-superseded leaves it out as well, and then exits with code 1.
 
   marshal replay -group billing -n
   marshal replay -group billing -error "connection refused" -since 12h -no-superseded
@@ -48,7 +49,8 @@ With -json, the output is one object. "group", "by", "reason" and "dry_run" repe
   "refused"       the owner does not use Run, or the group has dropped the topic
   "unfinished"    the group has yet to finish the offset, and delivers it as usual
   "superseded"    with -n or -no-superseded, how many are superseded or may be; otherwise -1
-  "expired"       with -n or -no-superseded, how many come from their dead letters; otherwise -1
+  "possibly_superseded"  those of them for which it is unknown, because they have expired
+  "expired"       with -n or -no-superseded, how many come from their dead letters; otherwise 0
   "recorded"      the pending messages that the workers deliver even after the command has ended
   "deferred"      matching dead letters beyond the 200,000 that one run takes
   "not_replayed"  the first 100 that differ, are gone, refused or unfinished
@@ -58,7 +60,8 @@ With -json, the output is one object. "group", "by", "reason" and "dry_run" repe
 
 Exit code 0: every message was delivered, even if it failed again, or was left out by a flag,
 1: a name or the offset does not exist, an owner is too old, or some messages were not delivered,
-2: usage error, 3: the brokers or a topic could not be read or written.
+including possibly superseded ones, 2: usage error,
+3: the brokers or a topic could not be read or written.
 `
 
 const (
@@ -76,8 +79,7 @@ type replayReport struct {
 	DryRun bool   `json:"dry_run"`
 	selectionReport
 	marshal.ReplayResult
-	Expired int    `json:"expired"`
-	Error   string `json:"error,omitempty"`
+	Error string `json:"error,omitempty"`
 }
 
 // replayer is one run of marshal replay.
@@ -130,10 +132,7 @@ func (r *replayer) run(ctx context.Context, admin *marshal.Admin) (err error) {
 		report.ReplayResult, err = admin.Replay(surveyed, r.group, r.filter, r.options)
 	}
 	result := &report.ReplayResult
-	report.selectionReport, report.Expired = newSelectionReport(&r.survey), r.survey.Expired
-	if result.Superseded < 0 {
-		report.Expired = -1
-	}
+	report.selectionReport = newSelectionReport(&r.survey)
 	// A preview is useful before the workers are upgraded, too.
 	started := err == nil || r.joined || r.options.DryRun && errors.Is(err, marshal.ErrMemberTooOld)
 	var lines []string
@@ -158,6 +157,9 @@ func (r *replayer) run(ctx context.Context, admin *marshal.Admin) (err error) {
 func (r *replayer) failure(ctx context.Context, result *marshal.ReplayResult, started bool, err error) error {
 	_, missing := errors.AsType[*marshal.NotFoundError](err)
 	left := result.Differs + result.Gone + result.Refused + result.Unfinished + result.Deferred
+	if r.options.OmitSuperseded { // a script must not take these for replaced states, and discard them
+		left += result.PossiblySuperseded
+	}
 	switch {
 	case err == nil && (left == 0 || r.options.DryRun):
 		return nil
@@ -212,7 +214,7 @@ func (r *replayer) describe(p *marshal.ReplayResult) []string {
 		add(p.Recorded, "pending: the workers continue without this command")
 		add(p.Pending-p.Recorded, "pending, but not known to be recorded: run this command again")
 	}
-	doubtful := r.survey.Doubtful
+	doubtful := p.PossiblySuperseded
 	if r.options.OmitSuperseded {
 		add(p.Omitted-doubtful, "superseded by a later message of the same key, and left out")
 		add(doubtful, "possibly superseded, and left out")
@@ -262,13 +264,13 @@ func (r *replayer) nextSteps(p *marshal.ReplayResult) (lines []string) {
 	}
 	if p.Omitted > 0 || p.Superseded > 0 && r.options.DryRun {
 		lines = append(lines, supersededAdvice)
-		if !one && p.Superseded > r.survey.Doubtful {
+		if !one && p.Superseded > p.PossiblySuperseded {
 			lines = append(lines, "To list the superseded ones: "+r.supersededCommand())
 		}
 	}
 	if p.Omitted > 0 && !r.options.DryRun {
 		lines = append(lines, "If they are events, preview their replay: marshal replay -n"+r.selection())
-		if hopeless+others+r.survey.Doubtful == 0 && !one {
+		if hopeless+others+p.PossiblySuperseded == 0 && !one {
 			lines = append(lines, "Only if all of them are replaced states, preview a discard: "+r.discardCommand())
 		}
 	}

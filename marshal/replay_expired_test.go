@@ -30,17 +30,17 @@ func TestReplayLeavesOutAnExpiredMessageThatMayBeSuperseded(t *testing.T) {
 		require.NoError(t, s.DeleteRecords("orders", 0, 4))
 
 		assert.Regexp(t, `would replay 4 of 4 .*\n  1 superseded: .*\n  1 possibly superseded; .*\n.*come from their dead letters: 3\.\n`, s.succeeds("replay -n"))
-		assert.Regexp(t, `"superseded":2,.*"pending":2,.*"omitted":2,.*"expired":1`, s.succeeds("replay -n -no-superseded -json"))
+		assert.Regexp(t, `"superseded":2,"possibly_superseded":1,"expired":1,.*"pending":2,.*"omitted":2,`, s.succeeds("replay -n -no-superseded -json"))
 		assert.Regexp(t, `(?s)1 superseded of 4 .*Possibly superseded: 1 of 4\..*offset 1 +offset 4 +known`, s.succeeds("deadletters -superseded"))
 		assert.Nil(t, s.export("-key hidden")[0].Superseded)
 
-		out := s.succeeds("replay -no-superseded")
+		out := s.fails(1, "replay -no-superseded") // or a script might go on to discard the rest
 		assert.Regexp(t, `(?s)Replayed 2 of 4 .*1 superseded by .*1 possibly superseded, and left out.*a later one of the same key may have expired too`, out)
 		assert.NotContains(t, out, "discard")
 		assert.Equal(t, []int64{3, 5}, s.takeReplayed())
 
 		assert.Contains(t, s.succeeds("replay -topic orders -partition 0 -offset 1"), "Replayed 1 of 1 message")
-		assert.Regexp(t, `"handled":1,.*"expired":-1`, s.succeeds("replay -json"))
+		assert.Contains(t, s.succeeds("replay"), "Replayed 1 of 1 dead letter")
 		assert.Equal(t, []int64{0, 1}, s.takeReplayed())
 		assert.Empty(t, s.export(""))
 	})
@@ -130,5 +130,25 @@ func TestCommandsSayWhenTheOldestDeadLetterCanExpire(t *testing.T) {
 		for _, line := range commands {
 			assert.NotContains(t, s.succeeds(line), "expire")
 		}
+	})
+}
+
+// One offset yields one message in a replay, so the other needs a second run.
+func TestReplayOffersNoDiscardForASecondDeadLetterOfAnExpiredOffset(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s.produce("old=bug")
+		s.waitForCommit(1)
+		s.stop()
+		require.NoError(t, s.RecreateTopic("orders", 1, nil))
+		s.produce("new=bug other=ok")
+		s.start()
+		s.waitForCommit(2)
+		s.fixed.Store(true)
+		require.NoError(t, s.DeleteRecords("orders", 0, 2))
+		out := s.fails(1, "replay")
+		assert.Regexp(t, `(?s)Replayed 1 of 2 .*replay again`, out)
+		assert.NotContains(t, out, "discard")
+		assert.Contains(t, s.succeeds("replay"), "Replayed 1 of 1 ")
 	})
 }

@@ -89,7 +89,7 @@ func (r *Runner[M]) readReplay(s *source[M]) {
 	p := s.partition
 	backoff := kafka.Backoff{Min: 50 * time.Millisecond, Max: 5 * time.Second}
 	var refused oversized
-	letters := letterReader{client: r.config.Client, buffer: p.Buffer, group: r.config.Group, overhead: taskBytes[M](), warn: p.Owner.Trouble}
+	warned := false
 	for {
 		q, offsets, room, strict := r.awaitReplayRoom(s, refused)
 		if q == nil {
@@ -113,7 +113,10 @@ func (r *Runner[M]) readReplay(s *source[M]) {
 		}
 		expired, err := r.reread(p.Buffer, s.ctx, offsets, keep)
 		if expired > 0 {
-			letters.read(s.ctx, q.asked, offsets[:expired], room, keep)
+			if err := r.expired.read(s.ctx, p.Buffer, q, offsets[:expired], room, keep); err != nil && !warned {
+				warned = true
+				p.Owner.Trouble(offsets[0], err, problems.KeyName(p.Key)+": "+err.Error())
+			}
 		}
 		r.addReplayed(s, q, found)
 		if refused.bytes > r.config.Fetcher.Share()/2 {

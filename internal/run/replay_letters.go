@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/problems"
@@ -21,59 +22,74 @@ const letterPatience = 20 * time.Second
 
 var errLetterMissing = errors.New("the topic no longer has that dead letter")
 
-// letterReader rebuilds messages that retention has removed from their dead letters. It belongs to one
-// call of readReplay, and does not use the Runner's lock.
+// letterReader rebuilds messages that retention has removed from their dead letters. The partitions of a
+// Runner take turns with it, which bounds its memory and connections. It does not use the Runner's lock.
 type letterReader struct {
 	client   *kafka.Client
-	buffer   *fetch.Partition // of the source partition
 	group    string
 	overhead int // the size of a message without its content
-	warn     func(offset int64, err error, text string)
 
-	failingSince time.Time // zero unless there was a failure since the last complete read
-	warned       bool
+	turn     chan struct{} // has an element while collect runs, and guards the following
+	gaveUpAt time.Time     // when letterPatience last ran out
+	cause    error         // and why
 }
 
-// read passes the messages at the first of the offsets to each, as fetch.Partition.Reread does. A message
-// is nil if its dead letter cannot be read. read holds about room bytes.
-func (l *letterReader) read(ctx context.Context, q *extension.ReplayRequest, offsets []int64, room int, each func(*record) bool) {
+// read passes the messages at the first of the offsets to each, as fetch.Partition.Reread does, and holds about
+// room bytes. A message is nil if its dead letter cannot be read. The error is about the first of those.
+func (l *letterReader) read(ctx context.Context, buffer *fetch.Partition, q *replayRequest, offsets []int64, room int, each func(*record) bool) (failure error) {
 	found := restored{offsets: offsets, messages: map[int64]*record{}, room: room, overhead: l.overhead}
+	topic := q.asked.LetterTopic
 	var err error
-	if q.LetterTopic != "" {
-		err = l.collect(ctx, q, &found)
+	if topic != "" {
+		err = l.collect(ctx, buffer, q, &found)
+	}
+	if ctx.Err() != nil || buffer.Closed() { // the next owner starts again
+		return nil
 	}
 	for _, offset := range found.offsets {
-		if ctx.Err() != nil || l.buffer.Closed() { // the next owner starts again
-			return
-		}
 		m := found.messages[offset]
-		if m == nil && q.LetterTopic != "" {
-			l.warnOnce(q, offset, cmp.Or(err, errLetterMissing))
+		if m == nil && topic != "" && failure == nil {
+			failure = fmt.Errorf("cannot replay offset %d, because the message has expired and its dead letter cannot be read from topic %s: %w",
+				offset, problems.Printable(topic), cmp.Or(err, errLetterMissing))
 		}
 		if !each(m) {
-			return
+			break
 		}
 	}
+	return failure
 }
 
 // collect reads the dead letters of found.offsets. It reads them in the order of their own topic, which
 // takes far fewer requests than the order of the messages. After an error it may have read only some.
-func (l *letterReader) collect(ctx context.Context, q *extension.ReplayRequest, found *restored) error {
-	entries := slices.SortedFunc(slices.Values(q.Entries), func(a, b extension.ReplayEntry) int {
+func (l *letterReader) collect(claim context.Context, buffer *fetch.Partition, q *replayRequest, found *restored) (err error) {
+	select {
+	case l.turn <- struct{}{}:
+		defer func() { <-l.turn }()
+	case <-claim.Done():
+		return claim.Err()
+	}
+	if !q.received.After(l.gaveUpAt) { // or each request of each partition would wait as long again
+		return l.cause
+	}
+	ctx, cancel := context.WithCancel(claim)
+	defer cancel()
+	patience := time.AfterFunc(letterPatience, cancel)
+	defer patience.Stop()
+
+	entries := slices.SortedFunc(slices.Values(q.asked.Entries), func(a, b extension.ReplayEntry) int {
 		return cmp.Or(cmp.Compare(a.LetterPartition, b.LetterPartition), cmp.Compare(a.LetterOffset, b.LetterOffset))
 	})
-	var backoff kafka.Backoff
-	for {
-		var err error
-		if entries, err = l.tryAll(ctx, q, entries, found); err == nil {
-			l.failingSince = time.Time{}
-			return nil
-		}
-		l.failingSince = cmp.Or(l.failingSince, time.Now())
-		if isLasting(err) || time.Since(l.failingSince) >= letterPatience || backoff.Wait(ctx) != nil {
+	for backoff := new(kafka.Backoff); ctx.Err() == nil; clock.Sleep(ctx, backoff.Next()) {
+		entries, err = l.tryAll(ctx, buffer, q.asked, entries, found, func() { patience.Reset(letterPatience) })
+		if err == nil || isLasting(err) || buffer.Closed() {
 			return err
 		}
 	}
+	if claim.Err() == nil {
+		err = fmt.Errorf("no read has succeeded for %v: %w", letterPatience, err)
+		l.gaveUpAt, l.cause = time.Now(), err
+	}
+	return err
 }
 
 // isLasting reports whether only an operator can make the dead-letter topic readable.
@@ -82,8 +98,10 @@ func isLasting(err error) bool {
 	return kafka.Unauthorized(err) || inMetadata && errors.Is(err, kafka.ErrUnknownTopic)
 }
 
-// tryAll reads the dead letters of the entries, and returns those whose partitions have failed.
-func (l *letterReader) tryAll(ctx context.Context, q *extension.ReplayRequest, entries []extension.ReplayEntry, found *restored) (failed []extension.ReplayEntry, failure error) {
+// tryAll reads the dead letters of the entries, and returns those whose partitions have failed. It calls
+// progress after each fetch that succeeds.
+func (l *letterReader) tryAll(ctx context.Context, buffer *fetch.Partition, q *extension.ReplayRequest, entries []extension.ReplayEntry,
+	found *restored, progress func()) (failed []extension.ReplayEntry, failure error) {
 	topics, err := l.client.Topics(ctx, q.LetterTopic)
 	topic := topics[q.LetterTopic]
 	if err == nil && topic.Err != nil {
@@ -107,7 +125,7 @@ func (l *letterReader) tryAll(ctx context.Context, q *extension.ReplayRequest, e
 			}
 		}
 		passed := 0
-		expired, err := l.buffer.RereadFrom(ctx, fetch.Place{Topic: q.LetterTopic, TopicID: topic.ID, Partition: partition}, offsets, func(letter *record) bool {
+		expired, err := buffer.RereadFrom(ctx, fetch.Place{Topic: q.LetterTopic, TopicID: topic.ID, Partition: partition}, offsets, func(letter *record) bool {
 			if m := l.original(q, entries[passed], topic, letter); m != nil {
 				found.add(m)
 			}
@@ -116,6 +134,8 @@ func (l *letterReader) tryAll(ctx context.Context, q *extension.ReplayRequest, e
 		})
 		if err != nil {
 			failed, failure, passed = append(failed, entries[:len(offsets)]...), err, len(offsets)
+		} else {
+			progress()
 		}
 		entries = entries[expired+passed:]
 	}
@@ -135,15 +155,6 @@ func (l *letterReader) original(q *extension.ReplayRequest, e extension.ReplayEn
 		return nil
 	}
 	return info.Original(letter)
-}
-
-func (l *letterReader) warnOnce(q *extension.ReplayRequest, offset int64, err error) {
-	if l.warned {
-		return
-	}
-	l.warned = true
-	l.warn(offset, err, fmt.Sprintf("%s: cannot replay offset %d, because the message has expired and its dead letter cannot be read from topic %s: %v",
-		problems.KeyName(q.Key), offset, problems.Printable(q.LetterTopic), err))
 }
 
 // restored holds the messages of as many leading offsets as fit into some room, and always that of the first.

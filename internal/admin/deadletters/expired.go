@@ -2,6 +2,7 @@ package deadletters
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -24,8 +25,8 @@ func (e *entry) noteStart(start int64) {
 	}
 }
 
-// findExpired asks once for the starts of the entries' partitions. It passes over those that fail.
-func findExpired(ctx context.Context, client *kafka.Client, entries []*entry) {
+// findExpired asks once for the starts of the entries' partitions. It returns those that exist, but gave no answer.
+func findExpired(ctx context.Context, client *kafka.Client, entries []*entry) (unknown map[lease.Key]bool) {
 	var queries []kafka.OffsetQuery
 	index := map[lease.Key]int{}
 	for _, e := range entries {
@@ -37,43 +38,44 @@ func findExpired(ctx context.Context, client *kafka.Client, entries []*entry) {
 	ctx, cancel := context.WithTimeout(ctx, client.RequestTimeout())
 	defer cancel()
 	starts := client.Offsets(ctx, queries)
+	unknown = map[lease.Key]bool{}
 	for _, e := range entries {
 		if start := starts[index[e.Key]]; start.Err == nil {
 			e.noteStart(start.Offset)
+		} else if !errors.Is(start.Err, kafka.ErrUnknownTopic) {
+			unknown[e.Key] = true
 		}
 	}
+	return unknown
 }
 
 // Explain returns a sentence on each kind of message that retention has removed. outcomes are those of Items.
 func (r *Request) Explain(ctx context.Context, client *kafka.Client, outcomes []extension.ReplayOutcome) (notes []string) {
-	s := surveyOf(ctx)
-	s.Doubtful = r.doubtful
-	var gone []*entry
+	var missed []*entry
 	for i, outcome := range outcomes {
-		if e := r.asked[i]; outcome == extension.ReplayGone {
-			gone = append(gone, e)
-		} else if e.expired && (outcome == extension.ReplayPending || outcome.Done()) {
-			s.Expired++
+		if e := r.asked[i]; e.Letter.Topic != "" && (outcome == extension.ReplayGone || outcome == extension.ReplayDiffers) {
+			missed = append(missed, e)
 		}
 	}
-	findExpired(ctx, client, gone) // an owner does not say why a message is gone
-	topics := map[string]bool{}
-	for _, e := range gone {
-		if e.expired {
-			s.Unreadable++
+	unknown := findExpired(ctx, client, missed) // an owner does not say why a message is gone
+	unreadable, topics := 0, map[string]bool{}
+	for _, e := range missed {
+		if e.expired || unknown[e.Key] {
+			unreadable++
 			topics[e.Letter.Topic] = true
 		}
 	}
-	if s.Expired > 0 {
-		notes = append(notes, fmt.Sprintf("Messages that have expired, and come from their dead letters: %d.", s.Expired))
+	surveyOf(ctx).Unreadable = unreadable
+	if r.Expired > 0 {
+		notes = append(notes, fmt.Sprintf("Messages that have expired, and come from their dead letters: %d.", r.Expired))
 	}
-	if s.Doubtful > 0 {
-		notes = append(notes, fmt.Sprintf("Possibly superseded: %d. %s", s.Doubtful, WhyDoubtful))
+	if r.Doubtful > 0 {
+		notes = append(notes, fmt.Sprintf("Possibly superseded: %d. %s", r.Doubtful, WhyDoubtful))
 	}
-	if s.Unreadable > 0 {
-		notes = append(notes, fmt.Sprintf("Messages that have expired, and were not rebuilt from their dead letters: %d. Grant the workers Read on topic %s, "+
+	if unreadable > 0 {
+		notes = append(notes, fmt.Sprintf("Messages that seem to have expired, but were not rebuilt from their dead letters: %d. Grant the workers Read on topic %s, "+
 			"upgrade those of release 0.15.0 or earlier, and replay again. A newer worker logs why it could not read a dead letter.",
-			s.Unreadable, problems.Printable(strings.Join(slices.Sorted(maps.Keys(topics)), ", "))))
+			unreadable, problems.Printable(strings.Join(slices.Sorted(maps.Keys(topics)), ", "))))
 	}
 	return notes
 }

@@ -209,10 +209,11 @@ type Request struct {
 	Items      []control.ReplayItem
 	Superseded int // among all selected messages, including the doubtful ones
 	Omitted    int // superseded, and therefore not in Items
+	Doubtful   int // see WhyDoubtful
+	Expired    int // among Items, as far as Compare has found them
 
 	asked      []*entry // those of Items
 	impossible []*entry // gone or different
-	doubtful   int
 }
 
 // Request divides the plan. A message of an unfinished replay is not omitted, because its owner will
@@ -223,7 +224,7 @@ func (p *Plan) Request(omitSuperseded bool) *Request {
 		e := &p.entries[i]
 		doubtful := e.doubtful() && !e.requested
 		if doubtful {
-			r.doubtful++
+			r.Doubtful++
 		}
 		superseded := e.superseded() || doubtful
 		if superseded {
@@ -236,6 +237,9 @@ func (p *Plan) Request(omitSuperseded bool) *Request {
 			r.Omitted++
 		default:
 			r.Items, r.asked = append(r.Items, e.ReplayItem), append(r.asked, e)
+			if e.expired {
+				r.Expired++
+			}
 		}
 	}
 	return r

@@ -13,10 +13,8 @@ type Survey struct {
 	Waiting int      // all that were read, selected or not
 	Errors  *Summary // if it is set, it receives those that a replay selects, or that a discard takes
 
-	// These count the messages of a replay that retention has removed.
-	Expired    int // replayed from their dead letters, as far as Plan.Compare has found them
-	Doubtful   int // counted as superseded, because that cannot be ruled out
-	Unreadable int // gone, because their owners could not use the dead letters
+	// Unreadable counts the expired messages of a replay whose owners could not use the dead letters.
+	Unreadable int
 
 	plan *Plan
 }

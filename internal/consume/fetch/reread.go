@@ -40,6 +40,12 @@ func (p *Partition) Reread(ctx context.Context, offsets []int64, each func(*sara
 	f := p.fetcher
 	ctx, release := f.config.Client.Hold(ctx)
 	defer release()
+	select {
+	case f.rereads <- struct{}{}:
+		defer func() { <-f.rereads }()
+	case <-ctx.Done():
+		return 0, ctx.Err()
+	}
 	problem := Problem{Key: "replay " + p.String(), Period: f.retryPeriod() + rereadWait, Began: time.Now()}
 	expired, err = p.RereadFrom(ctx, Place{p.topic, p.topicID, p.id}, offsets, each)
 	if err == nil || ctx.Err() != nil || p.Closed() {
@@ -53,19 +59,12 @@ func (p *Partition) Reread(ctx context.Context, offsets []int64, each func(*sara
 }
 
 // RereadFrom is like Reread for any partition whose metadata the client has. The response counts as
-// memory of p. It reports no error to the Owner.
+// memory of p. It reports no error to the Owner, and the caller must limit how many calls run at once.
 func (p *Partition) RereadFrom(ctx context.Context, from Place, offsets []int64, each func(*sarama.ConsumerMessage) bool) (expired int, err error) {
-	f := p.fetcher
-	ctx, release := f.config.Client.Hold(ctx)
+	ctx, release := p.fetcher.config.Client.Hold(ctx)
 	defer release()
 	if p.Closed() { // its offsets may be those of another cluster
 		return 0, kafka.ErrClosed
-	}
-	select {
-	case f.rereads <- struct{}{}:
-		defer func() { <-f.rereads }()
-	case <-ctx.Done():
-		return 0, ctx.Err()
 	}
 	part, err := p.fetchAgain(ctx, from, offsets)
 	if errors.Is(err, kafka.ErrOutOfRange) {

@@ -61,7 +61,7 @@ func TestReplaySaysWhatToDoIfTheOwnerCannotReadADeadLetter(t *testing.T) {
 			denial <- fault
 		})
 		out := s.fails(1, "replay")
-		assert.Regexp(t, `(?s)Replayed 1 of 3 .*2 gone.*dead letters: 2\. Grant the workers Read on topic dead, upgrade those`, out)
+		assert.Regexp(t, `(?s)Replayed 1 of 3 .*2 gone.*dead letters: 2\. Check that the workers have Read on topic dead, and upgrade those`, out)
 		assert.NotContains(t, out, "discard")
 
 		(<-denial).Remove()

@@ -73,8 +73,9 @@ func (r *Request) Explain(ctx context.Context, client *kafka.Client, outcomes []
 		notes = append(notes, fmt.Sprintf("Possibly superseded: %d. %s", r.Doubtful, WhyDoubtful))
 	}
 	if unreadable > 0 {
-		notes = append(notes, fmt.Sprintf("Messages that seem to have expired, but were not rebuilt from their dead letters: %d. Grant the workers Read on topic %s, "+
-			"upgrade those of release 0.15.0 or earlier, and replay again. A newer worker logs why it could not read a dead letter.",
+		notes = append(notes, fmt.Sprintf("Messages that seem to have expired, but were not rebuilt from their dead letters: %d. "+
+			"Check that the workers have Read on topic %s, and upgrade those of release 0.15.0 or earlier. A newer worker logs the cause. "+
+			"Then replay again, but preview that first: later messages of the same keys may have been handled by now.",
 			unreadable, problems.Printable(strings.Join(slices.Sorted(maps.Keys(topics)), ", "))))
 	}
 	return notes

@@ -2,7 +2,7 @@
 # Build it in the repository's root. The context has no .git, so the arguments say what "marshal version" reports:
 #   docker build -f docker/Dockerfile -t marshal:dev --build-arg VERSION="$(.ci/version)" --build-arg COMMIT="$(git rev-parse HEAD)" .
 # Go compiles for the target platform itself, so an image for another platform needs no emulator.
-FROM --platform=$BUILDPLATFORM golang:1.26 AS build
+FROM --platform=$BUILDPLATFORM golang:1.27 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download

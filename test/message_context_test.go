@@ -21,9 +21,6 @@ import (
 // profile ignores channels on the fake clock, so this test uses the real one.
 func TestMessageContextEndsAfterTheGoroutineLeakProfile(t *testing.T) {
 	profile := pprof.Lookup("goroutineleak")
-	if profile == nil {
-		t.Skip("the goroutineleak profile needs Go 1.27")
-	}
 	for name, commit := range map[string]bool{"committed": true, "uncommitted": false} {
 		t.Run(name, func(t *testing.T) {
 			b := newEnvWith(t, testutil.WithTopic("t", 1))

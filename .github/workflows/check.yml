@@ -14,11 +14,11 @@ jobs:
       - uses: actions/checkout@v7
         with: {fetch-depth: 0, persist-credentials: false} # the checks build earlier releases
       - uses: actions/setup-go@v7
-        with: {go-version: "1.26", check-latest: true, cache-dependency-path: "**/go.sum"}
+        with: {go-version: "1.27", check-latest: true, cache-dependency-path: "**/go.sum"}
       - uses: actions/setup-java@v6
-        with: {distribution: temurin, java-version: "17", cache: maven}
+        with: {distribution: temurin, java-version: "25", cache: maven}
       - uses: actions/setup-python@v7
-        with: {python-version: "3.11"}
+        with: {python-version-file: .python-version}
       - if: inputs.script == '.ci/nightly' && inputs.part == 'sim'
         name: Resume after the seeds of the night before
         uses: actions/cache@v6

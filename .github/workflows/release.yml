@@ -18,7 +18,7 @@ jobs:
       - uses: actions/checkout@v7
         with: {fetch-depth: 0, persist-credentials: false}
       - uses: actions/setup-go@v7
-        with: {go-version: "1.26", check-latest: true, cache: false}
+        with: {go-version: "1.27", check-latest: true, cache: false}
       - run: test "$(.ci/version)" = "$GITHUB_REF_NAME"
       - run: .ci/dist-check
       - run: |

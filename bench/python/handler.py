@@ -47,8 +47,8 @@ def serve(delay: float) -> None:
 
 def poll_loop(
     options: argparse.Namespace,
-    owned: "Synchronized[int]",
-    handled: "Synchronized[int]",
+    owned: Synchronized[int],
+    handled: Synchronized[int],
 ) -> None:
     consumer = Consumer(
         {

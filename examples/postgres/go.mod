@@ -1,12 +1,12 @@
 module github.com/kafka-marshal/marshal/examples/postgres
 
-go 1.26.0
+go 1.27.0
 
 replace github.com/kafka-marshal/marshal => ../..
 
 require (
-	github.com/IBM/sarama v1.62.0
-	github.com/jackc/pgx/v5 v5.13.0
+	github.com/IBM/sarama v1.63.0
+	github.com/jackc/pgx/v5 v5.14.1
 	github.com/kafka-marshal/marshal v0.0.0-00010101000000-000000000000
 	github.com/stretchr/testify v1.12.1
 )
@@ -24,11 +24,11 @@ require (
 	github.com/jcmturner/gofork v1.7.6 // indirect
 	github.com/jcmturner/gokrb5/v8 v8.4.4 // indirect
 	github.com/jcmturner/rpc/v2 v2.0.3 // indirect
-	github.com/klauspost/compress v1.21.0 // indirect
-	github.com/pierrec/lz4/v4 v4.2.0 // indirect
+	github.com/klauspost/compress v1.21.1 // indirect
+	github.com/pierrec/lz4/v4 v4.2.1 // indirect
 	github.com/rcrowley/go-metrics v0.0.0-20250401214520-65e299d6c5c9 // indirect
-	github.com/sirupsen/logrus v1.10.2 // indirect
-	github.com/twmb/franz-go v1.22.4 // indirect
+	github.com/sirupsen/logrus v1.10.3 // indirect
+	github.com/twmb/franz-go v1.22.6 // indirect
 	github.com/twmb/franz-go/pkg/kfake v0.0.0-20260918054303-01f206a7e32c // indirect
 	github.com/twmb/franz-go/pkg/kmsg v1.15.3 // indirect
 	go.uber.org/goleak v1.3.0 // indirect

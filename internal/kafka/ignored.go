@@ -61,6 +61,7 @@ func checkProducerSettings(c *sarama.Config, check settingCheck) {
 		"Partitioner", "set RunOptions.Partitioner, or outputs are partitioned as in Java")
 	check(got.RequiredAcks != std.RequiredAcks && got.RequiredAcks != sarama.WaitForAll, "RequiredAcks", "writes always wait for all in-sync replicas")
 	check(got.MaxMessageBytes != std.MaxMessageBytes, "MaxMessageBytes", "the topic's max.message.bytes applies")
+	check(len(got.TopicMaxMessageBytes) > 0, "TopicMaxMessageBytes", "the topic's max.message.bytes applies")
 	check(got.Timeout != std.Timeout, "Timeout", "writes are retried until they succeed")
 	check(got.Flush != std.Flush, "Flush", "outputs are batched automatically")
 	retry := &got.Retry

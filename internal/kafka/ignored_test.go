@@ -26,6 +26,7 @@ func TestIgnoredSaramaProducerSettingsAreListed(t *testing.T) {
 	}
 
 	p.RequiredAcks, p.MaxMessageBytes, p.Timeout = sarama.NoResponse, 1, time.Second
+	p.TopicMaxMessageBytes = map[string]int{"orders": 1}
 	p.Flush.Frequency, p.Retry.Max, p.Retry.MaxBufferLength, p.Retry.MaxBufferBytes = time.Second, 9, 1, 1
 	p.Transaction.ID, p.Transaction.Timeout, p.Transaction.Retry.Max = "id", time.Second, 1
 	p.Interceptors = make([]sarama.ProducerInterceptor, 1)
@@ -33,6 +34,6 @@ func TestIgnoredSaramaProducerSettingsAreListed(t *testing.T) {
 	for _, text := range IgnoredSettings(c) {
 		names = append(names, strings.TrimPrefix(strings.Fields(text)[0], "Producer."))
 	}
-	assert.Equal(t, strings.Fields(`Partitioner RequiredAcks MaxMessageBytes Timeout Flush Retry Retry.MaxBufferLength Retry.MaxBufferBytes
+	assert.Equal(t, strings.Fields(`Partitioner RequiredAcks MaxMessageBytes TopicMaxMessageBytes Timeout Flush Retry Retry.MaxBufferLength Retry.MaxBufferBytes
 		Transaction.ID Transaction.Timeout Transaction.Retry Interceptors`), names)
 }

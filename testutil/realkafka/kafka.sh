@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # A real Apache Kafka on 127.0.0.1 for integration tests: KRaft, broker and controller in one JVM, one or three of them.
-# It needs Java 17 and Maven, and fetches its jars (45 MB) by itself; with KAFKA_SECURITY also Go.
+# It needs Java 25 and Maven, and fetches its jars (45 MB) by itself; with KAFKA_SECURITY also Go.
 #
 #   kafka.sh start [1|3]    start 1 (or 3) brokers, wait until all are ready, print their addresses
 #   kafka.sh stop           stop them in good order; the data stay

@@ -3,6 +3,7 @@ package clientconfig
 import (
 	"bytes"
 	"crypto"
+	"crypto/sha1"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -84,11 +85,16 @@ func appendCertificate(certs []*x509.Certificate, der []byte) []*x509.Certificat
 	return certs
 }
 
+// jksDigestPrefix is the fixed text that the JKS format hashes between the password and the content.
+const jksDigestPrefix = "Mighty Aphrodite"
+
 // openJKS loads a store. Without a password it skips the integrity check, as Java does.
 func openJKS(data []byte, password, passwordName string) (keystore.KeyStore, error) {
 	store := keystore.New(keystore.WithOrderedAliases(), keystore.WithCaseExactAliases())
-	switch err := store.Load(bytes.NewReader(data), jksPassword(password)); {
+	file := bytes.NewReader(data)
+	switch err := store.Load(file, jksPassword(password)); {
 	case err == nil:
+		return store, nil
 	case !strings.Contains(err.Error(), "invalid digest"):
 		return store, errDamaged
 	case strings.ContainsFunc(password, func(r rune) bool { return r > 0xff }):
@@ -96,7 +102,10 @@ func openJKS(data []byte, password, passwordName string) (keystore.KeyStore, err
 	case password != "":
 		return store, fmt.Errorf("%s is wrong", passwordName)
 	}
-	return store, nil
+	// The library cannot skip the check, so replace the digest that it just read with that of an empty password.
+	content := data[:len(data)-file.Len()-sha1.Size]
+	digest := sha1.Sum(slices.Concat([]byte(jksDigestPrefix), content))
+	return store, store.Load(bytes.NewReader(slices.Concat(content, digest[:])), nil)
 }
 
 // jksPassword encodes a password for the library, which takes each byte for a character.

@@ -67,6 +67,8 @@ func TestTLSHandshakeWorksWithEveryKeystoreAndTruststoreFormat(t *testing.T) {
 		"ssl.ca.location=probe\n" + inline("ssl.ca.pem", "ca.pem", " ") + pemPair,
 		"ssl.ca.location=testdata\n" + pemPair,
 		"ssl.truststore.location=testdata/trust.jks\n" + pemPair,
+		"ssl.truststore.location=" + tempFile(t, fixture(t, "trust.jks")+"\n") + "\n" + pemPair,
+		"ssl.keystore.location=testdata/key.jks\nssl.key.password=key-hunter2\n" + pemTrust,
 		store("trust", "trust.jks") + store("key", "key.jks") + "ssl.key.password=key-hunter2",
 		store("trust", "trust.p12") + store("key", "openssl.p12") + "ssl.truststore.type=JKS\nssl.keystore.type=pkcs12",
 		store("trust", "both.p12") + store("key", "both.p12"),

@@ -150,7 +150,8 @@ func (p *Plan) comparePartition(ctx context.Context, client *kafka.Client, span 
 	span = measured[0]
 	c := comparison{key: entries[0].Key, waiting: p.waiting, ahead: entries, latest: map[uint64][]*entry{}}
 	for _, e := range entries {
-		if e.noteStart(span.From); e.doubtful() {
+		e.noteStart(span.From)
+		if e.doubtful() {
 			c.latest[e.keyHash] = append(c.latest[e.keyHash], e)
 		}
 	}

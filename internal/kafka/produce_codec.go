@@ -83,8 +83,8 @@ func (c codec) newEncoder(window int) (*encoder, error) {
 		return e, nil
 	case sarama.CompressionLZ4:
 		level := lz4.Fast
-		if c.level > 0 {
-			level = lz4.Level1 << (min(c.level, 9) - 1)
+		if c.level > 0 { // Kafka's levels are those of the C library; Level1 to Level9 compress some data far less
+			level = lz4.CompressionLevel(min(max(c.level, int(lz4.CCompatLevel2)), int(lz4.CCompatLevel12)))
 		}
 		w := lz4.NewWriter(nil)
 		e.appendPacked = appendWith(w)

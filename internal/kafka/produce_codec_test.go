@@ -1,11 +1,16 @@
 package kafka
 
 import (
+	"bytes"
+	"io"
+	"math/rand/v2"
 	"testing"
 
 	"github.com/IBM/sarama"
 	"github.com/klauspost/compress/zstd"
+	"github.com/pierrec/lz4/v4"
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 func TestHighZstdLevelsDoNotUseTheUltraEncoder(t *testing.T) {
@@ -18,5 +23,31 @@ func TestHighZstdLevelsDoNotUseTheUltraEncoder(t *testing.T) {
 		22: zstd.SpeedBestCompression,
 	} {
 		assert.Equal(t, want, codec{sarama.CompressionZSTD, level}.zstdLevel(), "level %d", level)
+	}
+}
+
+// A message that its producer could compress to fit a topic must also fit as a dead letter.
+func TestLZ4LevelsCompressAsWellAsInOtherClients(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 1))
+	text := make([]byte, 16<<10)
+	for i := range text {
+		text[i] = "ACGT"[random.IntN(4)]
+	}
+	for level, reference := range map[int]lz4.CompressionLevel{1: lz4.CCompatLevel2, 8: lz4.CCompatLevel8, 17: lz4.CCompatLevel12} {
+		var want bytes.Buffer
+		w := lz4.NewWriter(&want)
+		require.NoError(t, w.Apply(lz4.BlockSizeOption(lz4.Block64Kb), lz4.CompressionLevelOption(reference)))
+		_, err := w.Write(text)
+		require.NoError(t, err)
+		require.NoError(t, w.Close())
+
+		e, err := codec{sarama.CompressionLZ4, level}.newEncoder(1 << 20)
+		require.NoError(t, err)
+		packed, err := e.appendPacked(nil, text)
+		require.NoError(t, err)
+		assert.LessOrEqual(t, len(packed), want.Len(), "level %d", level)
+		unpacked, err := io.ReadAll(lz4.NewReader(bytes.NewReader(packed)))
+		require.NoError(t, err)
+		assert.Equal(t, text, unpacked, "level %d", level)
 	}
 }

@@ -127,6 +127,51 @@ func testServiceFails(t *testing.T, p *tab) {
 	p.screenshot("outage")
 }
 
+// testHungLoop also restarts the worker. The next one hangs too, but takes some seconds to report that.
+func testHungLoop(t *testing.T, p *tab) {
+	broker := startBroker(t, 1)
+	worker := startLoop(t, broker, "w1", hanging(t))
+	server, list := serve(t, New(dialAdmin(t, broker), "billing")), p.newTab(t)
+	p.open(server.URL)
+	p.await("#problems", "Stalled")
+	p.await("#problems", "Unread")
+	require.Equal(t, "Waiting for the application", p.eval("$('#problems h2').textContent"))
+	p.until("$$('#map .cell.marked.waiting').length === 4")
+	list.open(server.URL + "?groups")
+	list.await("#groups tbody .info", "Waiting for the application")
+
+	const green = "'#problems .ok, #groups .ok, #map .cell:not(.marked)'"
+	for _, tab := range []*tab{p, list} {
+		tab.eval(`{
+			const check = () => (window.wasGreen ||= document.querySelector(` + green + `) !== null);
+			new MutationObserver(check).observe(document.body, {subtree: true, childList: true, attributes: true});
+			check();
+		}`)
+	}
+	worker.Terminate()
+	startLoop(t, broker, "w2", hanging(t))
+	p.until("/w2offset 0 was delivered/.test($('#problems').textContent)")
+	p.expect("wasGreen", "false")
+	list.expect("wasGreen", "false")
+	for name, tab := range map[string]*tab{"hung": p, "hung-list": list} {
+		tab.screenshot(name)
+		tab.resize(phoneWidth)
+		tab.expect("document.documentElement.scrollWidth <= innerWidth", "true")
+		tab.screenshot(name + "-narrow")
+	}
+}
+
+func testWaitsInLargeGroup(t *testing.T, p *tab) {
+	src := newFakeSource(2, 1, 200)
+	src.state.Problems = []marshal.Problem{
+		{Code: "stalled", Severity: "info", Topic: "topic-0", Partition: 3}, {Code: "batching", Severity: "info", Topic: "topic-0", Partition: 4},
+	}
+	show(p, src)
+	p.expect("$('#map .waiting')?.getAttribute('d').match(/M[^m]*/g).join()", "M30,0")
+	p.expect("$('#problems').textContent.includes('Healthy')", "false")
+	p.screenshot("waits-large")
+}
+
 // newBlockedGroup returns a running group with an error.
 func newBlockedGroup() *fakeSource {
 	f := newFakeSource(1, 1, 2)

@@ -29,7 +29,7 @@ func TestBrowser(t *testing.T) {
 		"list with a cut broker": testListInOutage(testutil.Cut), "list with a frozen broker": testListInOutage(testutil.Freeze),
 		"unreadable group in the list": testUnreadableGroupInList, "paused topic": testPausedTopic, "copied command": testCopiedCommand,
 		"dead letters in an outage": testDeadLettersInOutage, "only worker dies": testOnlyWorkerDies, "service fails": testServiceFails,
-		"list on a phone": testListOnPhone, "list order": testListOrder,
+		"list on a phone": testListOnPhone, "list order": testListOrder, "hung loop": testHungLoop, "waits in a large group": testWaitsInLargeGroup,
 
 		"link to the only group": testLinkToOnlyGroup, "link to a partition": testLinkToPartition, "no false alarms": testNoFalseAlarms,
 		"details follow the filter": testDetailsFollowFilter, "details on a phone": testDetailsOnPhone,

@@ -30,6 +30,7 @@ type groupList struct {
 	retry   sampler[struct{}]
 	listing sampler[marshal.GroupList] // checks Kafka while there is no group to read
 	source  source
+	waits   *waitMemory
 }
 
 type groupRow struct {
@@ -52,8 +53,8 @@ type rowView struct {
 	Letters      *lettersView `json:"letters"`           // nil until they have been counted
 }
 
-func newGroupList(src source) *groupList {
-	l := &groupList{source: src}
+func newGroupList(src source, waits *waitMemory) *groupList {
+	l := &groupList{source: src, waits: waits}
 	l.rows.Store(new([]*groupRow))
 	l.update = sampler[struct{}]{interval: summariesInterval, read: l.updateRows}
 	l.retry = sampler[struct{}]{interval: summariesInterval, read: l.retryRows}
@@ -88,7 +89,7 @@ func (l *groupList) setNames(names []string) []*groupRow {
 		if rows[i] = known[name]; rows[i] == nil {
 			rows[i] = &groupRow{name: name}
 			rows[i].summary = sampler[summaryView]{interval: sampleInterval, read: func(ctx context.Context) (summaryView, error) {
-				return summarize(ctx, l.source, name)
+				return summarize(ctx, l.source, name, l.waits)
 			}}
 		}
 	}

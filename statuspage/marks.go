@@ -16,7 +16,7 @@ func markPartitions(partitions []partitionView, problems []marshal.Problem, memb
 		switch id := (partitionID{p.Topic, p.Partition}); {
 		case p.Topic != "":
 			ofPartition[id] = append(ofPartition[id], i)
-		case p.Severity == diagnose.Info:
+		case p.Severity == diagnose.Info && !isWaitNotice(p):
 		case p.Client != "":
 			ofMember[p.Client] = append(ofMember[p.Client], i)
 		default:
@@ -31,8 +31,8 @@ func markPartitions(partitions []partitionView, problems []marshal.Problem, memb
 		p := &partitions[n]
 		own := ofPartition[p.partitionID]
 		// An owner publishes only so many conditions. Beyond that, any of its partitions may have one.
-		omitted := p.condition == "" && incomplete[p.instance]
-		shares := omitted || p.condition != "" && !slices.ContainsFunc(own, func(i int) bool { return explains(problems[i], p.condition) })
+		omitted := p.condition.Kind == "" && incomplete[p.instance]
+		shares := omitted || p.condition.Kind != "" && !slices.ContainsFunc(own, func(i int) bool { return explains(problems[i], p.condition.Kind) })
 		p.Problems = slices.Concat(own, ofMember[p.Owner])
 		if p.topicPaused {
 			p.Problems = append(p.Problems, ofPartition[partitionID{p.Topic, -1}]...)
@@ -70,7 +70,7 @@ func affects(code string, p *partitionView, shares bool) bool {
 	case "notice":
 		return false
 	case "dead_lettering":
-		return shares && (p.condition == marshal.ConditionDeadLettering || p.condition == "")
+		return shares && (p.condition.Kind == marshal.ConditionDeadLettering || p.condition.Kind == "")
 	}
-	return shares && p.condition != marshal.ConditionDeadLettering
+	return shares && p.condition.Kind != marshal.ConditionDeadLettering
 }

@@ -17,17 +17,21 @@ const (
 	lagUnknown   = "lag_unknown"
 )
 
-// shownProblems returns the problems that the page lists, the most severe first.
-func shownProblems(s *marshal.GroupState, partitions []partitionView) []marshal.Problem {
+// shownProblems returns the problems that the page lists, the most severe first, and marks the partitions with them.
+func shownProblems(s *marshal.GroupState, partitions []partitionView, waits *waitMemory) []marshal.Problem {
 	others := slices.DeleteFunc(slices.Clone(s.Problems), func(p marshal.Problem) bool { return p.Code == "paused" })
 	problems := slices.Concat(mergeStopped(s, others), unmeasured(partitions), pauses(s), unreportedDrains(s))
 	slices.SortStableFunc(problems, func(a, b marshal.Problem) int { return diagnose.CompareSeverity(a.Severity, b.Severity) })
-	return problems
+	markPartitions(partitions, problems, s.Instances)
+	return waits.addNotices(s, partitions, problems)
 }
 
-// holds returns the codes of the problems that need no repair, but keep a partition from being read or a
+// holds returns the codes of the problems that may need no repair, but keep a partition from advancing or a
 // member from working. A group with one does not look healthy.
-func holds(s *marshal.GroupState) (codes []string) {
+func holds(s *marshal.GroupState, shown []marshal.Problem) (codes []string) {
+	if slices.ContainsFunc(shown, isWaitNotice) {
+		codes = append(codes, waitingForApplication)
+	}
 	problems := slices.Concat(s.Problems, pauses(s))
 	for _, code := range []string{"paused", "paused_locally", "drained", "partition_unknown"} {
 		if slices.ContainsFunc(problems, func(p marshal.Problem) bool { return p.Code == code }) {

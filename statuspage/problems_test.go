@@ -103,6 +103,10 @@ func TestProblemsMarkOnlyThePartitionsThatTheyAffect(t *testing.T) {
 			report(s, marshal.ConditionRetrying)
 			s.Problems, s.Instances[0].OmittedConditions = []marshal.Problem{outage}, 1
 		}},
+		"a notice of several partitions": {marks: "unread,unread,", holds: waitingForApplication, change: func(s *marshal.GroupState) {
+			report(s, marshal.ConditionUnread, marshal.ConditionUnread)
+			s.Problems = []marshal.Problem{{Code: "unread", Severity: "info", Partition: -1}}
+		}},
 		"an unknown end offset": {marks: ",lag_unknown,", change: func(s *marshal.GroupState) { s.Keys[1].End = -1 }},
 		"a paused topic": {marks: "paused,,paused", holds: "paused", change: func(s *marshal.GroupState) {
 			s.Pauses = []marshal.PauseState{{Topic: "topic-0", Partition: -1, Except: []int32{1}}}
@@ -116,7 +120,7 @@ func TestProblemsMarkOnlyThePartitionsThatTheyAffect(t *testing.T) {
 	} {
 		s := newFakeSource(2, 1, 3).state
 		c.change(&s)
-		v := newStateView(&s, &trend{})
+		v := newStateView(&s, &trend{}, newWaitMemory())
 		assert.Equal(t, c.marks, strings.Join(marksOf(v), ","), name)
 		assert.Equal(t, c.holds, strings.Join(v.Holds, " "), name)
 	}

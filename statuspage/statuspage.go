@@ -52,6 +52,7 @@ type handler struct {
 	groups    *feed
 	summaries *feed // separate, so that a group that is slow to read does not delay the list of names
 	list      *groupList
+	waits     *waitMemory
 
 	mu      sync.Mutex
 	watched []*watchedGroup // least recently viewed first
@@ -63,7 +64,8 @@ type watchedGroup struct {
 }
 
 func newHandler(src source, groups ...string) *handler {
-	h := &handler{source: src, allowed: slices.Compact(slices.Sorted(slices.Values(groups))), list: newGroupList(src)}
+	h := &handler{source: src, allowed: slices.Compact(slices.Sorted(slices.Values(groups))), waits: newWaitMemory()}
+	h.list = newGroupList(src, h.waits)
 	h.groups = newFeed(groupsInterval, h.listGroups)
 	h.summaries = newFeed(sampleInterval, h.summarizeGroups)
 	return h
@@ -134,7 +136,7 @@ func (h *handler) watch(name string) *watchedGroup {
 		if err != nil {
 			return stateView{}, err
 		}
-		return newStateView(&state, &trend), nil
+		return newStateView(&state, &trend, h.waits), nil
 	})
 	g.history = newFeed(sampleInterval, func(ctx context.Context) (historyView, error) {
 		return timeline.read(ctx, h.source, name)

@@ -139,7 +139,7 @@ func TestStatusPageShowsAWholeTopicClaimAndAnUnownedPartition(t *testing.T) {
 			{KeyState: marshal.KeyState{Topic: "a", Partition: -1, Instance: "i", Client: "w", Parts: []int64{5, -1}, Rate: 100, Busy: 3}, Ends: []int64{12, 9}},
 			{KeyState: marshal.KeyState{Topic: "b", Client: "w", Next: 1, Rate: 100, Busy: 1}, End: 4},
 		},
-	}, &trend{})
+	}, &trend{}, newWaitMemory())
 	var rows []string
 	for _, p := range v.Partitions {
 		rows = append(rows, fmt.Sprintf("%s/%d %q %d %t %v", p.Topic, p.Partition, p.Owner, p.Lag, p.Paused, p.HandlerTime))

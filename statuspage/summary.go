@@ -18,19 +18,20 @@ type summaryView struct {
 	backlog
 }
 
-func summarize(ctx context.Context, src source, group string) (summaryView, error) {
+func summarize(ctx context.Context, src source, group string, waits *waitMemory) (summaryView, error) {
 	s, err := readState(ctx, src, group)
 	if err != nil {
 		return summaryView{}, err
 	}
 	partitions := partitionViews(&s, groupLoad{})
-	v := summaryView{Members: running(&s), Partitions: len(partitions), Lag: unknown, Holds: holds(&s), backlog: totalBacklog(partitions)}
+	problems := shownProblems(&s, partitions, waits)
+	v := summaryView{Members: running(&s), Partitions: len(partitions), Lag: unknown, Holds: holds(&s, problems), backlog: totalBacklog(partitions)}
 	for _, p := range partitions {
 		if v.Lag = addKnown(v.Lag, p.Lag); p.Owner != "" {
 			v.Owned++
 		}
 	}
-	for _, p := range shownProblems(&s, partitions) {
+	for _, p := range problems {
 		switch p.Severity {
 		case diagnose.Error:
 			v.Errors++

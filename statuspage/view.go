@@ -101,7 +101,7 @@ type partitionView struct {
 	HandlerTime time.Duration `json:"handlerTime,omitempty"`
 
 	instance    string
-	condition   marshal.ConditionKind // the first that its owner has published, if any
+	condition   marshal.Condition // the first that its owner has published, if any
 	topicPaused bool
 }
 
@@ -113,15 +113,14 @@ func partitionName(topic string, partition int32) string {
 }
 
 // newStateView describes a state and records it in the trend.
-func newStateView(s *marshal.GroupState, trend *trend) stateView {
+func newStateView(s *marshal.GroupState, trend *trend, waits *waitMemory) stateView {
 	load := totalLoad(s.Keys)
 	partitions := partitionViews(s, load)
 	trend.record(s.Time, partitions)
-	problems := shownProblems(s, partitions)
-	markPartitions(partitions, problems, s.Instances)
+	problems := shownProblems(s, partitions, waits)
 	return stateView{
 		Time: s.Time.UnixMilli(), Problems: problemViews(problems), Members: memberViews(workers(s), partitions, load),
-		Partitions: partitions, Series: trend.series, Running: running(s), Holds: holds(s), backlog: totalBacklog(partitions),
+		Partitions: partitions, Series: trend.series, Running: running(s), Holds: holds(s, problems), backlog: totalBacklog(partitions),
 	}
 }
 
@@ -167,10 +166,10 @@ func partitionViews(s *marshal.GroupState, load groupLoad) []partitionView {
 				Whole: k.Partition < 0, Token: k.Token, Why: k.Why, Load: load.share(k.Rate, k.Busy), instance: k.Instance,
 			}
 			if i := slices.IndexFunc(k.Conditions, func(c marshal.Condition) bool { return c.Partition == partition }); i >= 0 {
-				v.condition, v.Why = k.Conditions[i].Kind, cmp.Or(v.Why, k.Conditions[i].String())
+				v.condition, v.Why = k.Conditions[i], cmp.Or(v.Why, k.Conditions[i].String())
 			}
 			v.topicPaused = paused[partitionID{k.Topic, -1}] && !resumed[v.partitionID]
-			v.Paused = paused[v.partitionID] || v.topicPaused || v.condition == marshal.ConditionPaused
+			v.Paused = paused[v.partitionID] || v.topicPaused || v.condition.Kind == marshal.ConditionPaused
 			if k.Instance != "" { // otherwise Client is a former owner
 				v.Owner = k.Client
 			}

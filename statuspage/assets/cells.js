@@ -4,7 +4,7 @@
 import { choices, choose } from "./choices.js";
 import { h } from "./dom.js";
 import { percent, short } from "./format.js";
-import { colourOf, groupBy } from "./model.js";
+import { colourOf, groupBy, isWaitNotice } from "./model.js";
 import { SYMBOLS } from "./widgets.js";
 
 // Outlines within a square of 10 units, relative to its corner.
@@ -13,6 +13,7 @@ const SHAPES = {
   error: "m1,1l7,7m0,-7l-7,7",
   warning: "m4.5,0l5,9h-10z",
   info: "m1,0h2.5v9h-2.5zm4.5,0h2.5v9h-2.5z",
+  waiting: "m4.5,0l4.5,4.5l-4.5,4.5l-4.5,-4.5z",
   vacant: "m1,1h7v7h-7z",
 };
 
@@ -29,7 +30,8 @@ const describe = (p) => [p.name, p.owner ?? "no owner", figure(p), ...p.problems
 
 function markOf(p) {
   const severity = p.problems[0]?.severity ?? "info";
-  return severity !== "info" || p.paused ? severity : "";
+  if (severity !== "info" || p.paused) return severity;
+  return p.problems.some(isWaitNotice) ? "waiting" : "";
 }
 
 function fillOf(p, scale) {

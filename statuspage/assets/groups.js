@@ -70,7 +70,8 @@ function problems(g, now) {
   const trouble = g.errors + g.warnings;
   if (trouble === 0 && !g.holds) return g.members > 0 && !isOld(g, now) && noLettersWait(g.letters, now) ? badge("ok", "None") : "None";
   const severity = urgency(g) > urgencyOf("unreadable") ? "error" : "warning";
-  return [trouble > 0 && badge(severity, count(trouble, "problem")), g.holds?.map((code) => [" ", badge("info", codeLabel(code))])];
+  const holds = g.holds?.map((code, i) => [trouble + i > 0 && " ", badge("info", codeLabel(code))]);
+  return [trouble > 0 && badge(severity, count(trouble, "problem")), holds];
 }
 
 function deadLetters({ letters }, now) {

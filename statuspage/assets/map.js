@@ -87,6 +87,7 @@ function legendView(scale, labelled) {
     !labelled && entry("vacant", scale ? "Unknown" : "No owner"),
     entry("error", "Error"),
     entry("warning", "Warning"),
+    entry("waiting", "Waiting"),
     entry("info", "Paused"),
     !labelled && h("span", {}, "Filter by member or topic to see labels."));
 }

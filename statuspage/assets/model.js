@@ -25,6 +25,9 @@ export function groupBy(items, keyOf) {
 
 export const largest = (items, valueOf) => items.reduce((most, item) => Math.max(most, valueOf(item) ?? 0), 0);
 
+// A wait for the application that is not a fault yet. It may be the start of a hang, or a batch that is filling.
+export const isWaitNotice = ({ severity, code }) => severity === "info" && (code === "stalled" || code === "unread");
+
 export function prepareState(state) {
   if (hues.size > MAX_COLOURS) hues.clear();
   state.members.sort((a, b) => compareNames(a.client, b.client));

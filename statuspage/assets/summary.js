@@ -2,16 +2,21 @@
 
 import { h } from "./dom.js";
 import { age, codeLabel, count, exact, rate, sentence, short } from "./format.js";
-import { groupBy } from "./model.js";
+import { groupBy, isWaitNotice } from "./model.js";
 import { badge, clientButton, note, paged, partitionButton, section } from "./widgets.js";
 
 // noLetters says that no dead letter waits. They block nothing, but green needs that too.
 export function problemsView({ problems, trouble, running, holds }, noLetters) {
   const kinds = groupBy(problems, (problem) => `${problem.severity} ${problem.code}`);
-  const title = trouble.length > 0 ? count(trouble.length, "problem") : running > 0 ? "No problems" : "The group is not running";
   const healthy = trouble.length === 0 && running > 0 && !holds;
-  return section("problems", title, healthy && badge(noLetters ? "ok" : "info", "Healthy"),
+  return section("problems", title(problems, trouble, running), healthy && badge(noLetters ? "ok" : "info", "Healthy"),
     [...kinds].map(([key, alike]) => kindView(key, alike)));
+}
+
+function title(problems, trouble, running) {
+  if (trouble.length > 0) return count(trouble.length, "problem");
+  if (running === 0) return "The group is not running";
+  return problems.some(isWaitNotice) ? "Waiting for the application" : "No problems";
 }
 
 // The text follows the client's button, so it need not start with the client ID.

@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { exact, UNKNOWN } from "./format.js";
 import { colourOf } from "./model.js";
 
-export const SYMBOLS = { ok: "✓", info: "II", warning: "▲", error: "✕" };
+export const SYMBOLS = { ok: "✓", info: "II", waiting: "◆", warning: "▲", error: "✕" };
 
 export function section(id, title, controls, ...content) {
   return h("section", { key: id, id, "aria-labelledby": `${id}-title` },

@@ -3,6 +3,7 @@
 package statuspage
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -40,6 +41,47 @@ func testDetailsFollowFilter(t *testing.T, p *tab) {
 	p.await("#details h3", "topic-0/2")
 	p.eval("$('#details .client').click()") // a filter that matches the partition
 	p.expect(detailsTitle, "topic-0/2")
+}
+
+// testExactName gives each kind of name a longer one that comes before it in the map.
+func testExactName(t *testing.T, p *tab) {
+	src := newFakeSource(3, 2, 3)
+	s := &src.state
+	for i, name := range []string{"w10", "w1", "w2"} {
+		s.Instances[i].Client, s.Instances[i].Host = name, []string{"node-70", "node-8", "node-7"}[i]
+	}
+	for i := range s.Keys {
+		s.Keys[i].Topic, s.Keys[i].Client = []string{"big-orders", "orders"}[i/3], s.Instances[i%3].Client
+	}
+	s.Instances = append(s.Instances, marshal.InstanceState{Instance: "idle", Client: "w", Status: "alive"})
+	show(p, src)
+	for filter, want := range map[string]string{
+		"orders/1": "orders/1", "Orders/1": "orders/1", `"orders/1"`: "orders/1", "orders": "orders/0", "w1": "big-orders/1", "node-7": "big-orders/2",
+		"rders/1": "big-orders/1", "w": "Highest lag",
+	} {
+		p.eval("document.activeElement.blur()")
+		p.press("Escape")
+		p.filterBy(filter)
+		p.press("Enter")
+		assert.Equal(t, want, p.eval(detailsTitle), filter)
+	}
+}
+
+func testExactGroupName(t *testing.T, p *tab) {
+	src := newManyGroups(0)
+	for i := range 50 { // a page of the list
+		src.names = append(src.names, fmt.Sprint("big-orders-", i))
+	}
+	src.names = append(src.names, "Orders", "orders")
+	server := serve(t, newHandler(src))
+	for filter, want := range map[string]string{"orders": "orders", "Orders": "Orders", "rders": "big-orders-0"} {
+		p.open(server.URL)
+		p.await("#groups", "big-orders-0")
+		p.filterBy(filter)
+		p.navigate("$('#filter').dispatchEvent(new KeyboardEvent('keydown', {key: 'Enter'}))")
+		p.await("#totals", "Members")
+		p.expect("$('h1 span').textContent", want)
+	}
 }
 
 func testDetailsOnPhone(t *testing.T, p *tab) {

@@ -32,7 +32,8 @@ func TestBrowser(t *testing.T) {
 		"list on a phone": testListOnPhone, "list order": testListOrder, "hung loop": testHungLoop, "waits in a large group": testWaitsInLargeGroup,
 
 		"link to the only group": testLinkToOnlyGroup, "link to a partition": testLinkToPartition, "no false alarms": testNoFalseAlarms,
-		"details follow the filter": testDetailsFollowFilter, "details on a phone": testDetailsOnPhone,
+		"details follow the filter": testDetailsFollowFilter, "details on a phone": testDetailsOnPhone, "exact name": testExactName,
+		"exact group name": testExactGroupName,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, browser.newTab(t)) })
 	}

@@ -78,7 +78,7 @@ function renderHeader() {
   document.title = `${titlePrefix(feed)}${group || "Groups"} · Marshal`;
   main.classList.toggle("stale", feed.stale && !choices.frozen);
   main.classList.toggle("old", feed.stale || feed.old);
-  patch(document.getElementById("top"), headerView(group, feed));
+  patch(document.getElementById("top"), headerView(group, feed, groups.data?.names ?? []));
 }
 
 function render() {

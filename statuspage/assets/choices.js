@@ -24,7 +24,7 @@ export function choose(changes) {
   saving = setTimeout(save, 300); // browsers limit how often the URL may change
 }
 
-function save() {
+export function save() {
   const changed = Object.keys(SHARED).filter((name) => choices[name] !== SHARED[name]);
   const url = new URL(location.href);
   url.hash = new URLSearchParams(changed.map((name) => [name, choices[name]]));
@@ -39,4 +39,13 @@ export function matches(...names) {
   if (filter === "") return true;
   if (/^".*"$/s.test(filter)) return names.includes(filter.slice(1, -1));
   return names.some((name) => name?.toLowerCase().includes(filter.toLowerCase()));
+}
+
+// Returns a function like matches that accepts only the best of the known names: the one that equals the
+// filter or, failing that, differs from it only in case. If there is none, it returns matches.
+export function bestMatcher(known) {
+  const filter = choices.filter.trim();
+  const matching = known.filter((name) => matches(name));
+  const best = matching.find((name) => name === filter) ?? matching.find((name) => name?.toLowerCase() === filter.toLowerCase());
+  return best ? (...names) => names.includes(best) : matches;
 }

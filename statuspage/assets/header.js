@@ -1,12 +1,12 @@
 // The bar at the top: the group, the filter and how fresh the data is.
 
-import { choices, choose } from "./choices.js";
+import { bestMatcher, choices, choose, matches, save } from "./choices.js";
 import { h } from "./dom.js";
 import { clock, duration } from "./format.js";
 import { filteredPartitions } from "./map.js";
 import { badge, select } from "./widgets.js";
 
-export function headerView(group, feed) {
+export function headerView(group, feed, groupNames) {
   const hint = group ? "Filter by member, topic or partition" : "Filter groups";
   return [
     h("header", {},
@@ -20,7 +20,9 @@ export function headerView(group, feed) {
         value: choices.filter,
         oninput: (event) => choose({ filter: event.target.value, pages: {} }),
         onkeydown: (event) => {
-          if (event.key === "Enter" && !event.isComposing) openFirstMatch(feed.data);
+          if (event.key !== "Enter" || event.isComposing || choices.filter.trim() === "") return;
+          if (!group) openBestGroup(groupNames);
+          else if (feed.data) selectBestPartition(feed.data);
         },
       }),
       h("span", { id: "freshness" }, freshness(feed)),
@@ -41,11 +43,21 @@ function freshness(feed) {
   return badge("ok", "Live");
 }
 
-function openFirstMatch(data) {
-  if (choices.filter.trim() === "") return;
-  const partition = data?.partitions && filteredPartitions(data)[0];
+function selectBestPartition(state) {
+  const names = [...state.partitions.flatMap((p) => [p.name, p.topic]), ...state.members.flatMap((m) => [m.client, m.host])];
+  const [partition] = filteredPartitions(state, bestMatcher(names));
   if (partition) select(partition.name);
-  else document.querySelector("#groups td a")?.click();
+}
+
+// A group with the exact name may be on a later page of the list.
+function openBestGroup(names) {
+  const accepts = bestMatcher(names);
+  if (accepts === matches) {
+    document.querySelector("#groups td a")?.click();
+  } else {
+    save();
+    location.assign(`?${new URLSearchParams({ group: names.find((name) => accepts(name)) })}`);
+  }
 }
 
 document.addEventListener("keydown", (event) => {

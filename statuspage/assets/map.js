@@ -13,9 +13,9 @@ const MAX_OWNER_COLOURS = 24; // with more members, the map starts out coloured 
 const TOPICS_PER_PAGE = 100;
 const LAG_STEPS = [10, 100, 1000, 10_000, 100_000];
 
-export function filteredPartitions({ members, partitions }) {
-  const onHost = new Set(members.filter((m) => matches(m.host)).map((m) => m.client));
-  return partitions.filter((p) => matches(p.name, p.topic, p.owner) || onHost.has(p.owner));
+export function filteredPartitions({ members, partitions }, accepts = matches) {
+  const onHost = new Set(members.filter((m) => accepts(m.host)).map((m) => m.client));
+  return partitions.filter((p) => accepts(p.name, p.topic, p.owner) || onHost.has(p.owner));
 }
 
 export const isSelected = (p) => p.name === choices.selected || `${p.topic}/*` === choices.selected;

@@ -116,6 +116,29 @@ func testOnlyWorkerDies(t *testing.T, p *tab) {
 	p.expect("$$('#map .cell.error').length", "4")
 }
 
+// testExpiredLeases has no other worker that could evict the dead one, so its claims remain.
+func testExpiredLeases(t *testing.T, p *tab) {
+	broker := startBroker(t, 1)
+	startWorker(t, broker, "w1", "billing", returning(nil), marshal.WithLease(3*time.Second, 500*time.Millisecond))
+	server := serve(t, New(dialAdmin(t, broker), "billing"))
+	p.open(server.URL + "#selected=pay/1")
+	p.await("#totals", "4 of 4 owned")
+	const ongoing = "$$('.lane .bar').filter((bar) => parseFloat(bar.style.left) + parseFloat(bar.style.width) > 99.99).length"
+	p.until(ongoing + " === 4")
+	defer broker.Faults().Add(testutil.Fault{Client: "w1*", Do: testutil.Cut}).Remove()
+	p.await("#problems", "no worker is running")
+	require.Equal(t, "0 of 4 owned", p.eval("$$('#totals dd')[1].textContent"))
+	p.until(ongoing + " === 0")
+	p.expect("$$('.lane .bar').length", "4")
+	p.await("#details", "w1 (lease expired)")
+	p.screenshot("expired")
+	p.resize(phoneWidth)
+	p.screenshot("expired-narrow")
+	p.open(server.URL + "?groups")
+	p.await("#groups tbody", "Stopped")
+	p.expect("$('#groups td:nth-child(6)').textContent", "0 of 4")
+}
+
 func testServiceFails(t *testing.T, p *tab) {
 	broker := startBroker(t, 5)
 	m := startWorker(t, broker, "w1", "billing", returning(marshal.Unavailable(errHandler, time.Minute)))

@@ -5,6 +5,7 @@ package statuspage
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 
@@ -104,6 +105,41 @@ func testLinkToPartition(t *testing.T, p *tab) {
 		p.open(server.URL + "/?group=billing#selected=" + name)
 		p.await("#details h3", name)
 	}
+}
+
+// testLinkOnPhone has dead letters, whose section appears above the map after the page has scrolled.
+func testLinkOnPhone(t *testing.T, first *tab) {
+	for _, partitions := range []int{3, 100, 900} {
+		src, p := newFakeSource(8, 1, partitions), first.newTab(t)
+		src.letters, src.lettersErr = []*marshal.DeadLetter{newDeadLetter(3, time.Now())}, nil
+		name := fmt.Sprint("topic-0/", partitions*2/3)
+		p.resize(phoneWidth)
+		p.open(serve(t, newHandler(src, "billing")).URL + "/?group=billing#selected=" + name)
+		p.await("#details h3", name)
+		p.await("#details", "it had no owner")
+		p.await("#letters", "1 dead letter")
+		const top, details = "$('#top').getBoundingClientRect()", "$('#details').getBoundingClientRect()"
+		const cell = "$('#map [aria-selected=true]').getBoundingClientRect()"
+		p.expect(details+".bottom <= innerHeight + 1", "true")
+		p.expect(top+".bottom <= "+cell+".top && "+cell+".bottom <= "+details+".top", "true")
+		p.screenshotOfScreen(fmt.Sprint("link-narrow-", partitions))
+
+		p.eval("scrollTo(0, 0)")
+		p.await("#rates", "/s") // a later sample
+		p.expect("scrollY", "0")
+	}
+}
+
+func testCountsOfOne(t *testing.T, p *tab) {
+	src := newFakeSource(1, 1, 1)
+	src.state.Keys[0].End = src.state.Keys[0].Next + 1
+	src.state.Pauses = []marshal.PauseState{{Topic: "topic-0", Partition: -1, Except: []int32{0}, Since: time.Now()}}
+	src.state.Problems = []marshal.Problem{{Code: "blocked", Severity: "error", Topic: "topic-0"}}
+	src.letters, src.lettersErr = []*marshal.DeadLetter{newDeadLetter(3, time.Now())}, nil
+	show(p, src)
+	p.await("#letters", "waiting")
+	p.expect("$$('#totals dd')[2].textContent", "1 message")
+	assert.NotRegexp(t, `\b1 (dead )?[a-z]{2,}s\b|except partitions`, p.eval("document.body.innerText"))
 }
 
 func testNoFalseAlarms(t *testing.T, p *tab) {

@@ -33,7 +33,8 @@ func TestBrowser(t *testing.T) {
 
 		"link to the only group": testLinkToOnlyGroup, "link to a partition": testLinkToPartition, "no false alarms": testNoFalseAlarms,
 		"details follow the filter": testDetailsFollowFilter, "details on a phone": testDetailsOnPhone, "exact name": testExactName,
-		"exact group name": testExactGroupName,
+		"exact group name": testExactGroupName, "link on a phone": testLinkOnPhone, "counts of one": testCountsOfOne,
+		"expired leases": testExpiredLeases,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, browser.newTab(t)) })
 	}

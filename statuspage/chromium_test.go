@@ -223,18 +223,25 @@ func (p *tab) cpuTime() time.Duration {
 }
 
 // screenshot saves the page in light and dark, if SCREENSHOTS names a directory.
-func (p *tab) screenshot(name string) {
+func (p *tab) screenshot(name string) { p.capture(name, true) }
+
+// screenshotOfScreen is like screenshot, but saves only what is in view.
+func (p *tab) screenshotOfScreen(name string) { p.capture(name, false) }
+
+func (p *tab) capture(name string, whole bool) {
 	dir := os.Getenv("SCREENSHOTS")
 	if dir == "" {
 		return
 	}
 	require.NoError(p.t, os.MkdirAll(dir, 0o755))
 	p.call("Page.bringToFront", params{}, nil) // Chromium may never draw a tab in the background
-	p.eval("scrollTo(0, 0)")
+	if whole {
+		p.eval("scrollTo(0, 0)")
+	}
 	for _, scheme := range []string{"dark", "light"} {
 		p.setScheme(scheme)
 		var image struct{ Data []byte }
-		p.call("Page.captureScreenshot", params{"captureBeyondViewport": true}, &image)
+		p.call("Page.captureScreenshot", params{"captureBeyondViewport": whole}, &image)
 		require.NoError(p.t, os.WriteFile(filepath.Join(dir, name+"-"+scheme+".png"), image.Data, 0o644))
 	}
 }

@@ -96,7 +96,9 @@ func pauses(s *marshal.GroupState) (problems []marshal.Problem) {
 			continue
 		}
 		text := "paused " + diagnose.Attribution(p.By, p.Reason, elapsed(p.Since, s.Time))
-		if len(p.Except) > 0 {
+		if len(p.Except) == 1 {
+			text += fmt.Sprint(", except partition ", p.Except[0])
+		} else if len(p.Except) > 1 {
 			text += fmt.Sprint(", except partitions ", p.Except)
 		}
 		problems = append(problems, marshal.Problem{

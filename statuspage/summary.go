@@ -27,7 +27,7 @@ func summarize(ctx context.Context, src source, group string, waits *waitMemory)
 	problems := shownProblems(&s, partitions, waits)
 	v := summaryView{Members: running(&s), Partitions: len(partitions), Lag: unknown, Holds: holds(&s, problems), backlog: totalBacklog(partitions)}
 	for _, p := range partitions {
-		if v.Lag = addKnown(v.Lag, p.Lag); p.Owner != "" {
+		if v.Lag = addKnown(v.Lag, p.Lag); p.Owner != "" && p.Expired == 0 {
 			v.Owned++
 		}
 	}

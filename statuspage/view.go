@@ -89,11 +89,12 @@ type partitionView struct {
 	offsets
 	figures
 	backlog
-	Owner  string `json:"owner,omitempty"`
-	Whole  bool   `json:"whole,omitempty"` // its topic is claimed as a whole
-	Token  int64  `json:"token,string,omitempty"`
-	Why    string `json:"why,omitempty"`
-	Paused bool   `json:"paused,omitempty"`
+	Owner   string `json:"owner,omitempty"`
+	Expired int64  `json:"expired,omitempty"` // when its owner's lease ran out; it stays the owner until it is evicted
+	Whole   bool   `json:"whole,omitempty"`   // its topic is claimed as a whole
+	Token   int64  `json:"token,string,omitempty"`
+	Why     string `json:"why,omitempty"`
+	Paused  bool   `json:"paused,omitempty"`
 	// Problems are indexes into those of the state, in order.
 	Problems []int `json:"problems,omitempty"`
 	// Load is its claim's share of the group's load, from 0 to 1.
@@ -155,6 +156,12 @@ func partitionViews(s *marshal.GroupState, load groupLoad) []partitionView {
 			resumed[partitionID{p.Topic, partition}] = true
 		}
 	}
+	expired := map[string]int64{}
+	for _, in := range s.Instances {
+		if in.Overdue {
+			expired[in.Instance] = in.LastHeartbeat.Add(in.TTL).UnixMilli()
+		}
+	}
 	views := make([]partitionView, 0, len(s.Keys))
 	for _, k := range s.Keys {
 		if k.Dropped {
@@ -171,7 +178,7 @@ func partitionViews(s *marshal.GroupState, load groupLoad) []partitionView {
 			v.topicPaused = paused[partitionID{k.Topic, -1}] && !resumed[v.partitionID]
 			v.Paused = paused[v.partitionID] || v.topicPaused || v.condition.Kind == marshal.ConditionPaused
 			if k.Instance != "" { // otherwise Client is a former owner
-				v.Owner = k.Client
+				v.Owner, v.Expired = k.Client, expired[k.Instance]
 			}
 			if next >= 0 && end >= 0 {
 				v.Lag = max(0, end-next)

@@ -29,9 +29,13 @@ function watchGroup() {
   state = new Feed({ data: "state", group }, prepareState);
   history = new Feed({ data: "history", group }, prepareHistory);
   letters = new Feed({ data: "letters", group });
+  let drawn = false;
   state.run(active, () => {
-    if (state.data) letters.run(active, render); // a missing group is expensive to look for
     render();
+    if (!state.data || drawn) return;
+    drawn = true;
+    letters.run(active, render); // not sooner, because a missing group is expensive to look for
+    showSelection();
   });
   history.run(active, render);
 }
@@ -108,6 +112,10 @@ function choicesChanged({ filter, selected }) {
 // The browser does not reload the page for a link that differs only in its fragment.
 function followLink() {
   choose(saved());
+  showSelection();
+}
+
+function showSelection() {
   if (choices.selected) select(choices.selected);
 }
 

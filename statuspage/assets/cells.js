@@ -35,7 +35,7 @@ function markOf(p) {
 }
 
 function fillOf(p, scale) {
-  if (!scale) return p.owner ? "owned" : "vacant";
+  if (!scale) return p.owned ? "owned" : "vacant";
   const value = Number(p[scale.field]);
   return value >= 0 ? `heat-${scale.steps.filter((step) => value >= step).length}` : "vacant";
 }

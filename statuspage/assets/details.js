@@ -38,7 +38,7 @@ function partitionView(p, history) {
     p.why && !p.problems.some((problem) => problem.partition) && h("p", {}, p.why),
     p.problems.map((problem) => h("p", {}, problem.text)),
     h("dl", { key: "facts" },
-      fact(p.whole ? "Owner of the topic" : "Owner", clientButton(p.owner)),
+      fact(p.whole ? "Owner of the topic" : "Owner", [clientButton(p.owner), p.expired > 0 && " (lease expired)"]),
       fact("Committed offset", offset(p.next)),
       fact("End offset", offset(p.end)),
       fact("Lag", exact(p.lag)),

@@ -36,6 +36,7 @@ export function prepareState(state) {
     p.index = index;
     p.name = partitionName(p);
     p.claim = p.whole ? `${p.topic}/*` : p.name;
+    p.owned = Boolean(p.owner) && !p.expired;
     p.problems = (p.problems ?? []).map((i) => state.problems[i]);
   });
   state.hasLoad = state.members.some((member) => member.load > 0);

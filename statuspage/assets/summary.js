@@ -1,7 +1,7 @@
 // The group's problems and totals. The filter does not apply here, so it never hides a problem.
 
 import { h } from "./dom.js";
-import { age, codeLabel, count, exact, rate, sentence, short } from "./format.js";
+import { age, codeLabel, count, exact, plural, rate, sentence, short } from "./format.js";
 import { groupBy, isWaitNotice } from "./model.js";
 import { badge, clientButton, note, paged, partitionButton, section } from "./widgets.js";
 
@@ -43,13 +43,13 @@ function kindView(key, problems) {
 export function totalsView({ members, partitions, series, unfinished, lagTime }) {
   const now = series.at(-1);
   const alive = members.filter((member) => member.status === "alive").length;
-  const owned = partitions.filter((p) => p.owner).length;
+  const owned = partitions.filter((p) => p.owned).length;
   const unknown = partitions.filter((p) => p.lag < 0).length;
   const total = (title, value, detail) => h("div", {}, h("dt", {}, title), h("dd", {}, h("b", {}, value), " ", detail));
   return h("dl", { id: "totals" },
     total("Members", exact(alive), `of ${exact(members.length)} alive`),
     total("Partitions", exact(owned), `of ${exact(partitions.length)} owned`),
-    total("Lag", short(now.lag), unknown > 0 ? `${count(unknown, "partition")} unknown` : now.lag >= 0 && "messages"),
+    total("Lag", short(now.lag), unknown > 0 ? `${count(unknown, "partition")} unknown` : now.lag >= 0 && plural(now.lag, "message")),
     total("Lag time", age(lagTime), unfinished >= 0 && `${short(unfinished)} unfinished`),
     total("Committed", rate(now.committed), now.arriving >= 0 && `of ${rate(now.arriving)} arriving`));
 }

@@ -63,15 +63,19 @@ function lanesView(state, history, moves, from, to) {
     claims.sort((a, b) => (order.get(a) ?? -1) - (order.get(b) ?? -1));
   }
   const [shown, pager] = paged("moved partitions", claims, LANES_PER_PAGE);
+  const expired = new Map(state.partitions.filter((p) => p.expired).map((p) => [p.claim, p.expired]));
   return h("div", { class: "lanes" },
-    shown.map((claim) => laneView(claim, history.byClaim.get(claim).filter((move) => move.time >= from), from, to)),
+    shown.map((claim) => laneView(claim, history.byClaim.get(claim).filter((move) => move.time >= from), from, to, expired.get(claim))),
     timeAxis(from, to),
     h("p", { class: "legend" }, Object.keys(MARKS).filter((kind) => moves.some((move) => move.kind === kind)).map(kindView)),
     pager);
 }
 
-function laneView(claim, allMoves, from, to) {
+// No move records that a lease has expired until a running member evicts its holder, so the last bar
+// ends at that time. The history can be newer than the state, and already have the next owner.
+function laneView(claim, allMoves, from, to, expired) {
   const moves = allMoves.slice(-MAX_MOVES_PER_LANE);
+  const until = expired > moves.at(-1)?.time ? expired : to;
   const x = (time) => (100 * (time - from)) / (to - from);
   const bar = (owner, start, end) => owner && h("span", {
     class: "bar owned", title: owner, style: `left: ${x(start)}%; width: ${x(end) - x(start)}%; ${colourOf(owner)}`,
@@ -83,6 +87,6 @@ function laneView(claim, allMoves, from, to) {
     h("span", { title: claim }, h("bdi", {}, claim)),
     h("div", { "aria-hidden": true }, // the table has the same facts
       moves.length === allMoves.length && bar(moves[0]?.from, from, moves[0]?.time),
-      moves.map((move, i) => bar(move.to, move.time, moves[i + 1]?.time ?? to)),
+      moves.map((move, i) => bar(move.to, move.time, moves[i + 1]?.time ?? until)),
       moves.map(mark)));
 }

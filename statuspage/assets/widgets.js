@@ -29,10 +29,10 @@ export function clientButton(client) {
   return h("button", { class: "client", style: colourOf(client), title: client, "aria-pressed": pressed, onclick }, client);
 }
 
-// Opens a partition's details, and scrolls to them.
+// Opens a partition's details, and scrolls to them and to its cell. The details follow while the map scrolls.
 export function select(name) {
   choose({ selected: name });
-  document.getElementById("details")?.scrollIntoView({ block: "nearest" });
+  for (const part of ["#details", "#map [aria-selected=true]"]) document.querySelector(part)?.scrollIntoView({ block: "nearest" });
 }
 
 export const partitionButton = (name) => h("button", { key: name, class: "link", onclick: () => select(name) }, name);

@@ -7,12 +7,12 @@ package statuspage
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"iter"
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/kafka-marshal/marshal"
@@ -50,7 +50,8 @@ type handler struct {
 	source    source
 	allowed   []string // empty allows every group
 	groups    *feed
-	summaries *feed // separate, so that a group that is slow to read does not delay the list of names
+	names     atomic.Pointer[[]string] // of the last sample of groups
+	summaries *feed                    // separate, so that a group that is slow to read does not delay the list of names
 	list      *groupList
 	waits     *waitMemory
 
@@ -184,9 +185,12 @@ type groupsView struct {
 func (h *handler) listGroups(ctx context.Context) (view groupsView, err error) {
 	list := marshal.GroupList{Names: h.allowed}
 	if len(h.allowed) == 0 {
-		list, err = h.source.Groups(ctx)
+		if list, err = h.source.Groups(ctx); err != nil {
+			return view, err
+		}
 	}
-	return groupsView{Time: time.Now().UnixMilli(), Names: append([]string{}, list.Names...), Since: list.Since}, err
+	h.names.Store(&list.Names)
+	return groupsView{Time: time.Now().UnixMilli(), Names: append([]string{}, list.Names...), Since: list.Since}, nil
 }
 
 // summarizeGroups does not wait for newer names, because one unreadable shard fails the search for them.
@@ -198,9 +202,5 @@ func (h *handler) summarizeGroups(ctx context.Context) (listView, error) {
 	if s.time.IsZero() {
 		return listView{}, s.err
 	}
-	var groups groupsView
-	if err := json.Unmarshal(s.value.json, &groups); err != nil {
-		return listView{}, err
-	}
-	return h.list.read(ctx, groups.Names)
+	return h.list.read(ctx, *h.names.Load())
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"time"
 
@@ -137,14 +138,24 @@ var withoutDeadline = strings.NewReplacer(context.DeadlineExceeded.Error()+" ", 
 // describeFailure says what has ended a count, or nothing if there was merely too much to read. Admin
 // retries until the time is up, and then reports both that and the error that it has retried.
 func describeFailure(err error, fetched bool) string {
-	text := withoutDeadline.Replace(errorText(err))
-	// The deadline closes a connection on which a request is waiting.
-	interrupted := strings.HasSuffix(text, context.DeadlineExceeded.Error()) || strings.HasSuffix(text, net.ErrClosed.Error())
 	switch {
-	case !interrupted:
-		return text
+	case !onlyTimedOut(err):
+		return withoutDeadline.Replace(errorText(err))
 	case fetched:
 		return ""
 	}
 	return fmt.Sprintf("Kafka did not respond within %v", deadletters.TallyLimit)
+}
+
+// onlyTimedOut reports whether the deadline is the only cause of err. errors.Is would also accept an error
+// that has another cause as well.
+func onlyTimedOut(err error) bool {
+	if joined, ok := err.(interface{ Unwrap() []error }); ok {
+		return !slices.ContainsFunc(joined.Unwrap(), func(cause error) bool { return !onlyTimedOut(cause) })
+	}
+	if cause := errors.Unwrap(err); cause != nil {
+		return onlyTimedOut(cause)
+	}
+	// The deadline closes a connection on which a request is waiting.
+	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, net.ErrClosed)
 }

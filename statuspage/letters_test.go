@@ -3,6 +3,9 @@ package statuspage
 import (
 	"context"
 	"errors"
+	"fmt"
+	"io"
+	"net"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -75,6 +78,22 @@ func TestLastDeadLetterCountOutlastsAnOutage(t *testing.T) {
 			assert.Empty(t, countAfter(lettersInterval+deadletters.TallyLimit+time.Millisecond).Failure)
 		})
 	}
+}
+
+func TestTimeoutOfACountIsRecognizedByItsCauses(t *testing.T) {
+	const slow = "Kafka did not respond within 2s"
+	deadline, closed := context.DeadlineExceeded, &net.OpError{Op: "read", Err: net.ErrClosed}
+	for err, want := range map[error]string{
+		deadline: slow,
+		fmt.Errorf("%w: %w (a hint)", deadline, closed): slow,
+		errors.Join(deadline, io.EOF):                   "EOF",
+		fmt.Errorf("%w (%w)", io.EOF, deadline):         "EOF",
+		fmt.Errorf("a: %w; b: %w", io.EOF, closed):      "a: EOF; b: read: use of closed network connection",
+		errors.New("a proxy says: " + deadline.Error()): "a proxy says: context deadline exceeded",
+	} {
+		assert.Equal(t, want, describeFailure(err, false), err)
+	}
+	assert.Empty(t, describeFailure(deadline, true), "there was merely too much to read")
 }
 
 func TestDeadLettersBecomeAWarningOnceHalfOfTheirTimeIsOver(t *testing.T) {

@@ -165,7 +165,7 @@ func (d *dispatcher) next() *Message {
 	} else {
 		m, d.back = d.back[0], d.back[1:]
 	}
-	d.current.ages.Note(m.Offset, m.Offset, now)
+	d.current.ages.Note(m.Offset, m.Offset, now, d.delivered)
 	d.delivered++
 	d.deliveredAt = now
 	return m
@@ -253,7 +253,7 @@ func (d *dispatcher) nextBatch() []Message {
 				d.requeue()
 				return nil
 			}
-			p.ages.Note(ms[0].Offset, ms[len(ms)-1].Offset, now.Mono)
+			p.ages.Note(ms[0].Offset, ms[len(ms)-1].Offset, now.Mono, d.delivered)
 			d.delivered++
 			d.took(&ms[0], &ms[len(ms)-1])
 			return ms

@@ -15,6 +15,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/run"
+	"github.com/kafka-marshal/marshal/internal/window"
 )
 
 // monitorHost is a Consumer as a stalls.Host.
@@ -48,7 +49,14 @@ func (o monitorOwner) PausedLocally() bool           { return o.pausedLocally() 
 func (o monitorOwner) SecondSince() time.Duration {
 	d := o.claim.lockDispatcher()
 	defer d.mu.Unlock()
-	return o.ages.At(o.buffer.SecondPending())
+	return o.ages.Of(o.buffer.SecondPending()).At
+}
+
+func (o monitorOwner) LastHeld(by time.Duration) (window.Delivery, bool) {
+	d := o.claim.lockDispatcher()
+	defer d.mu.Unlock()
+	offset, found := o.buffer.LastPending(d.delivery.deliveries(o.partition).Held, o.ages.LastBy(by))
+	return o.ages.Of(offset), found
 }
 
 func (o monitorOwner) Ignored() (delivered int64, waiting bool) {
@@ -183,24 +191,30 @@ func (m *Marshaler) handleStalls(now time.Duration) {
 	}
 	var pinned []lease.Key
 	var givenUp []*claim
-	changed := false
+	changed, clearMarks := false, false
 	for _, c := range m.consumers {
 		if c.options.StallTimeout == 0 || c.phase != consuming {
 			continue
 		}
 		changed = c.checkHang(now) || changed
+		releasing := false
 		for cl := range c.claims {
+			releasing = releasing || cl.givenUp
 			if f := m.reviewStall(cl, now); f.GivesUp() {
 				givenUp = append(givenUp, cl)
 			} else if f.Pins() {
 				pinned = append(pinned, cl.key)
 			}
 		}
+		clearMarks = !releasing && c.monitor.ClearsMarks(now) || clearMarks
 	}
 	slices.SortFunc(pinned, lease.CompareKeys)
 	if changed || !slices.Equal(pinned, m.stalled) {
 		m.stalled = pinned
 		m.updateSubscriptions()
+	}
+	if clearMarks && m.member != nil {
+		m.handle(m.member.ClearMarks(m.cluster.clock.Now()))
 	}
 	for _, cl := range givenUp {
 		if m.member != nil {
@@ -215,7 +229,13 @@ func (m *Marshaler) handleStalls(now time.Duration) {
 func (c *Consumer) checkHang(now time.Duration) bool {
 	m, d := c.m, c.dispatcher
 	facts := func() stalls.HangFacts {
-		return stalls.HangFacts{Others: m.member.OthersSubscribe(c.topicSet.Names()), Channel: d.pumping.Load(), Offered: len(d.channel) > 0}
+		f := stalls.HangFacts{Others: m.member.OthersSubscribe(c.topicSet.Names()), Channel: d.pumping.Load(), Offsets: c.sumOfOffsets}
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		if f.Offered = len(d.channel) > 0; f.Offered {
+			f.Waited = now - d.filledAt
+		}
+		return f
 	}
 	if !c.monitor.CheckHang(facts, now) {
 		return false
@@ -229,6 +249,18 @@ func (c *Consumer) checkHang(now time.Duration) bool {
 	return true
 }
 
+// sumOfOffsets adds up the group's committed offsets in the consumer's topics. The caller holds the group's lock.
+func (c *Consumer) sumOfOffsets() (sum int64) {
+	w := c.m.group.Log().World()
+	for _, topic := range c.topicSet.Names() {
+		for p := range w.Partitions(topic) {
+			progress, _ := w.Progress(topic, p)
+			sum += progress.Next
+		}
+	}
+	return sum
+}
+
 // reviewStall gathers the facts about a claim and reports a timeout. Called by the loop with the group's
 // lock held.
 func (m *Marshaler) reviewStall(cl *claim, now time.Duration) stalls.ClaimFacts {
@@ -236,11 +268,11 @@ func (m *Marshaler) reviewStall(cl *claim, now time.Duration) stalls.ClaimFacts 
 	if cl.givenUp || cl.skipDrain || !cl.open.Load() && !draining { // it is leaving anyway
 		return stalls.ClaimFacts{}
 	}
-	p, f := stalls.Deciding(monitored(cl.partitions()), m.movedAt)
+	p, f := watch.Deciding(monitored(cl.partitions()), m.movedAt, draining && now >= cl.drainDeadline, now)
 	if p == nil {
 		return f
 	}
-	if f.Draining, f.Pinned, f.Withdrawn = draining, slices.Contains(m.stalled, cl.key), watch.Withdrawn(); !f.TimedOut {
+	if f.Draining, f.Withdrawn = draining, watch.Withdrawn(); !f.TimedOut {
 		return f
 	}
 	to := m.member.StallSuccessor(cl.key)
@@ -248,6 +280,7 @@ func (m *Marshaler) reviewStall(cl *claim, now time.Duration) stalls.ClaimFacts 
 		watch.ReportKept(p, f, now)
 		return f
 	}
+	watch.GaveUp(now)
 	e := stallEvent(p, watch.Timeout(p, "releasing the partition to "+m.nameOf(to), now))
 	e.Kind, e.Err, e.Instance = ClaimGivenUp, nil, to.String()
 	if i := m.group.Log().World().Instance(to); i != nil {

@@ -172,7 +172,9 @@ func TestWhyNamesAWorkerThatKeepsCrashing(t *testing.T) {
 		loops := f.problems("crash_loop")
 		require.Len(t, loops, 1)
 		assert.Contains(t, loops[0].Text, "the last to crash was bad")
-		assert.Regexp(t, "The worker may be at fault too.*stop bad, so that another tries its partitions, and replay", loops[0].Advice)
+		assert.Regexp(t, "The worker may be at fault too.*stop bad, so that another tries its partitions", loops[0].Advice)
+		assert.Contains(t, loops[0].Advice, "log its offset when it panics")
+		assert.NotContains(t, loops[0].Advice, "dead letters")
 	})
 }
 

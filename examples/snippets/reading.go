@@ -80,6 +80,19 @@ func withTimeout(work func(context.Context, *marshal.Message) error) func(*marsh
 	}
 }
 
+// logPanics returns a process function that logs its message's offset if process panics. The panic goes on.
+func logPanics(process func(*marshal.Message) error) func(*marshal.Message) error {
+	return func(msg *marshal.Message) error {
+		defer func() {
+			if r := recover(); r != nil {
+				log.Printf("panic at -topic %s -partition %d -offset %d", msg.Topic, msg.Partition, msg.Offset)
+				panic(r)
+			}
+		}()
+		return process(msg)
+	}
+}
+
 // fetchOrders processes one message at a time, until ctx ends or process fails.
 func fetchOrders(ctx context.Context, m *marshal.Marshaler, process func(*marshal.Message) error) error {
 	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{CommitInterval: time.Second})

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -196,6 +197,30 @@ func TestTimeoutSnippetStopsALoopThatHangs(t *testing.T) {
 			return ctx.Err()
 		}))
 		assert.ErrorIs(t, err, context.DeadlineExceeded)
+	})
+}
+
+func TestPanicSnippetLogsTheOffsetToSkip(t *testing.T) {
+	var output bytes.Buffer
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(&output)
+	memnet.Simulate(t, func(t *testing.T) {
+		broker := newBroker(t)
+		m := join(t, broker)
+		read := func(ctx context.Context) error {
+			return readOrders(ctx, m, logPanics(func(msg *marshal.Message) error {
+				if msg.Offset == 5 {
+					panic("bad order")
+				}
+				return nil
+			}))
+		}
+		require.PanicsWithValue(t, "bad order", func() { _ = read(t.Context()) })
+		require.Contains(t, output.String(), "panic at -topic orders -partition 0 -offset 5\n")
+
+		_, err := m.Admin().Skip(t.Context(), "billing", "orders", 0, 5, marshal.ControlOptions{})
+		require.NoError(t, err)
+		testenv.RunUntilCommitted(t, broker, "billing", []string{"orders"}, read)
 	})
 }
 

@@ -1,32 +1,45 @@
 package window
 
 import (
+	"cmp"
 	"sort"
 	"time"
 )
 
 // Ages records when offsets were delivered, so that the caller can tell the age of the oldest
-// unfinished one. Offsets delivered within 10 ms share one 16-byte entry, so the memory that a
-// stuck message costs is bounded by elapsed time as well as by the window's limit. The zero value
-// is empty. Ages is not safe for concurrent use.
+// unfinished one. Offsets share one 24-byte entry if they are delivered within 10 ms, with no delivery
+// of another partition between them. The zero value is empty. Ages is not safe for concurrent use.
 type Ages struct {
 	marks []mark // ascending in offset and time; entries before head are obsolete
 	head  int
 }
 
 // mark covers the offsets above the previous mark, up to last. at is when the first of them was
-// delivered.
+// delivered, and number counts the deliveries before the last of them.
 type mark struct {
-	last int64
-	at   time.Duration
+	last   int64
+	at     time.Duration
+	number int64
+}
+
+// Delivery says when an offset was delivered.
+type Delivery struct {
+	Offset int64
+	At     time.Duration // to within 10 ms
+	number int64
+}
+
+// Compare orders the deliveries of different partitions, even if the clock cannot tell them apart.
+func (d Delivery) Compare(other Delivery) int {
+	return cmp.Or(cmp.Compare(d.At, other.At), cmp.Compare(d.number, other.number))
 }
 
 const sameAge = 10 * time.Millisecond
 
 // Note records that the offsets from first to last were delivered at now. They are normally above
 // all earlier ones. If first was noted before, it and all higher offsets have since been withdrawn,
-// and their age restarts.
-func (a *Ages) Note(first, last int64, now time.Duration) {
+// and their age restarts. number counts the earlier deliveries from all partitions.
+func (a *Ages) Note(first, last int64, now time.Duration, number int64) {
 	n := len(a.marks)
 	for n > a.head && a.marks[n-1].last >= first {
 		if n-1 == a.head || a.marks[n-2].last < first-1 {
@@ -36,11 +49,11 @@ func (a *Ages) Note(first, last int64, now time.Duration) {
 		}
 	}
 	a.marks = a.marks[:n]
-	if n > a.head && now-a.marks[n-1].at < sameAge {
-		a.marks[n-1].last = last
+	if n > a.head && now-a.marks[n-1].at < sameAge && a.marks[n-1].number == number-1 {
+		a.marks[n-1].last, a.marks[n-1].number = last, number
 		return
 	}
-	a.marks = append(a.marks, mark{last, now})
+	a.marks = append(a.marks, mark{last, now, number})
 }
 
 // Since returns when the offset at position was delivered, to within 10 ms, and forgets lower
@@ -75,13 +88,22 @@ func (a *Ages) Forget(finished Ranges) {
 	*a = Ages{marks: kept}
 }
 
-// At returns when an offset that is not forgotten was delivered, to within 10 ms, or 0 if it was not.
-func (a *Ages) At(offset int64) time.Duration {
+// Of returns the delivery of an offset that is not forgotten. It is zero if there was none.
+func (a *Ages) Of(offset int64) Delivery {
 	marks := a.marks[a.head:]
 	if i := sort.Search(len(marks), func(i int) bool { return marks[i].last >= offset }); i < len(marks) {
-		return marks[i].at
+		return Delivery{offset, marks[i].at, marks[i].number}
 	}
-	return 0
+	return Delivery{}
+}
+
+// LastBy returns the highest offset that is not forgotten and was delivered by the time t, or -1.
+func (a *Ages) LastBy(t time.Duration) int64 {
+	marks := a.marks[a.head:]
+	if i := sort.Search(len(marks), func(i int) bool { return marks[i].at > t }); i > 0 {
+		return marks[i-1].last
+	}
+	return -1
 }
 
 // Newest returns the time of the latest delivery that is not forgotten, to within 10 ms, or 0.

@@ -110,7 +110,7 @@ func TestEarlierOwnersFinishedRangesDoNotAdvanceTheCommitOffset(t *testing.T) {
 func TestDeliveryTimesOfFinishedOffsetsAreForgotten(t *testing.T) {
 	var a Ages
 	for i := range int64(8) {
-		a.Note(2*i, 2*i+1, time.Duration(i)*time.Second)
+		a.Note(2*i, 2*i+1, time.Duration(i)*time.Second, i)
 	}
 	a.Since(2)
 	require.Equal(t, 7, a.Len())

@@ -137,6 +137,17 @@ func (w *Window) SecondPending() int64 {
 	return w.next
 }
 
+// LastPending returns the highest of the first n unfinished offsets that is at most upTo, if there is one.
+// Its time grows with the offsets that it passes.
+func (w *Window) LastPending(n int, upTo int64) (offset int64, found bool) {
+	for i := w.head; i != w.tail && n > 0 && offsetOf(*w.at(i)) <= upTo; i++ {
+		if e := *w.at(i); e >= 0 {
+			offset, found, n = e, true, n-1
+		}
+	}
+	return offset, found
+}
+
 // Used returns the number of offsets that count towards the limit.
 func (w *Window) Used() int {
 	if w.limitsPending {

@@ -368,3 +368,19 @@ func TestSecondPendingPassesFinishedOffsets(t *testing.T) {
 	w.Done(8)
 	assert.EqualValues(t, 9, w.SecondPending())
 }
+
+func TestLastPendingPassesFinishedOffsetsAndKeepsToBothLimits(t *testing.T) {
+	w := New(0, 10)
+	for _, offset := range []int64{2, 3, 5, 8, 9} {
+		w.Add(offset)
+	}
+	w.Done(5)
+	for _, c := range []struct {
+		n          int
+		upTo, want int64
+	}{{4, 100, 9}, {3, 100, 8}, {4, 8, 8}, {4, 7, 3}, {1, 9, 2}, {4, 1, 0}, {0, 9, 0}} {
+		offset, found := w.LastPending(c.n, c.upTo)
+		assert.Equal(t, c.want, offset, "%+v", c)
+		assert.Equal(t, c.want != 0, found, "%+v", c)
+	}
+}

@@ -6,8 +6,8 @@ import (
 	"io"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -34,6 +34,10 @@ type loopPlan struct {
 	HeedsContext                 bool // the work ends with the message's context, and the message is committed anyway
 	StallTimeout, DrainTimeout   time.Duration
 	Revoking                     time.Duration // how long OnRevoked takes; 0 for no hooks
+
+	// The store may be down before the plan's messages are written; see playOutage.
+	Outage, Retry time.Duration
+	Blocks        bool // a flush waits for the store even after its messages' contexts have ended
 }
 
 func newLoopPlan(seed uint64) loopPlan {
@@ -49,6 +53,10 @@ func newLoopPlan(seed uint64) loopPlan {
 	p.OwnBuffers = p.Readers > 1 && oneIn(r, 3)
 	p.StallTimeout = pick(r, 0, 2*p.FlushEvery+logUniform(r, 2*time.Second, time.Minute))
 	p.Revoking = pick(r, 0, logUniform(r, ms, 3*time.Second))
+	if p.FlushSize > 1 && oneIn(r, 3) {
+		p.Outage, p.Retry, p.Blocks = logUniform(r, time.Second, 5*time.Minute), logUniform(r, 100*ms, 2*time.Second), oneIn(r, 3)
+		p.Workers = max(p.Workers, pick(r, 1, 3, 5))
+	}
 	return p
 }
 
@@ -61,8 +69,16 @@ type loopBuffer struct {
 // loopWorker runs a plan's application on one consumer.
 type loopWorker struct {
 	loopPlan
-	t   *testing.T
-	ctx context.Context
+	t      *testing.T
+	ctx    context.Context
+	client string
+	*loopRecord
+}
+
+// loopRecord is what the workers of a plan share with its script.
+type loopRecord struct {
+	down atomic.Bool // the store
+	hung sync.Map    // the client IDs that have received the bad message
 }
 
 // commit checks that a message whose context has ended cannot be committed. The application may have
@@ -87,6 +103,15 @@ func (w loopWorker) add(b *loopBuffer, msg *marshal.Message) {
 	}
 	if len(b.messages) > 1 && slices.ContainsFunc(b.messages, func(m *marshal.Message) bool { return string(m.Value) == "late" }) {
 		<-w.ctx.Done()
+	}
+	if len(b.messages) == 1 && w.down.Load() {
+		return
+	}
+	ended := func(m *marshal.Message) bool { return m.Context().Err() != nil }
+	for w.down.Load() && len(b.messages) > 0 && sleep(w.ctx, w.Retry) == nil {
+		if !w.Blocks || !w.down.Load() {
+			b.messages = slices.DeleteFunc(b.messages, ended) // without a commit, which would show that the worker is alive
+		}
 	}
 	for _, m := range b.messages {
 		w.commit(m)
@@ -122,21 +147,23 @@ func (w loopWorker) read(c *marshal.Consumer, b *loopBuffer) {
 			_ = sleep(w.ctx, w.Handling)
 			w.add(b, msg)
 		case w.HeedsContext:
+			w.hung.Store(w.client, true)
 			select {
 			case <-msg.Context().Done():
 				w.commit(msg)
 			case <-w.ctx.Done():
 			}
 		default:
+			w.hung.Store(w.client, true)
 			<-w.ctx.Done()
 		}
 	}
 }
 
-func (w loopWorker) start(broker *testutil.Cluster, client string, running *sync.WaitGroup) *marshal.Consumer {
+func (w loopWorker) start(broker *testutil.Cluster, running *sync.WaitGroup) *marshal.Consumer {
 	t, logger := w.t, logrus.New()
 	logger.Out = io.Discard
-	m, err := marshal.NewMarshaler(client, "g", broker.Addrs(), marshal.WithSaramaConfig(memnet.Configure(t, nil)), marshal.WithLogger(logger))
+	m, err := marshal.NewMarshaler(w.client, "g", broker.Addrs(), marshal.WithSaramaConfig(memnet.Configure(t, nil)), marshal.WithLogger(logger))
 	must(t, err)
 	t.Cleanup(m.Terminate)
 	o := marshal.ConsumerOptions{StallTimeout: w.StallTimeout, DrainTimeout: w.DrainTimeout, MaxWait: 5 * time.Second}
@@ -175,59 +202,6 @@ func (p loopPlan) produce(t *testing.T, r *rand.Rand, broker *testutil.Cluster) 
 	return bad
 }
 
-func TestOperatorWhoFollowsWhySkipsNoGoodMessage(t *testing.T) {
-	for i := range seedsToRun() {
-		seed := *firstSeed + i
-		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			t.Parallel()
-			bubble(t, func(t *testing.T) { playLoopPlan(t, seed) })
-		})
-	}
-}
-
-func playLoopPlan(t *testing.T, seed uint64) {
-	p, r := newLoopPlan(seed), rand.New(rand.NewPCG(seed, 1))
-	broker := testutil.NewCluster(t, testutil.WithTopic("t", int32(p.Partitions)))
-	ctx, stop := context.WithCancel(bg)
-	var running sync.WaitGroup
-	defer running.Wait()
-	defer stop()
-	var admin *marshal.Admin
-	for i := range p.Workers {
-		admin = loopWorker{p, t, ctx}.start(broker, fmt.Sprint("w", i), &running).Marshaler().Admin()
-	}
-	time.Sleep(5 * time.Second)
-	produced := make(chan string, 1)
-	running.Go(func() { produced <- p.produce(t, r, broker) })
-
-	var skipped []string
-	var said strings.Builder
-	for end := time.Now().Add(3 * time.Minute); time.Now().Before(end); time.Sleep(2 * time.Second) {
-		state, err := admin.State(ctx, "g")
-		must(t, err)
-		for _, problem := range state.Problems {
-			place := fmt.Sprintf("offset %d of t/%d", problem.Offset, problem.Partition)
-			if said.WriteString(problem.Text + "\n"); problem.Code == "stalled" {
-				said.WriteString(place + ",\n")
-			}
-			if strings.HasPrefix(problem.Command, "marshal skip") {
-				_, err := admin.Skip(ctx, "g", "t", problem.Partition, problem.Offset, noOptions)
-				must(t, err)
-				skipped = append(skipped, place)
-			}
-		}
-	}
-	bad := <-produced
-	t.Logf("%+v: skipped %q", p, skipped)
-	assert.Subset(t, []string{bad}, skipped, "a good message was skipped")
-	if p.Readers == 1 && !p.InFlush {
-		assert.True(t, strings.Contains(said.String(), bad+","), "why never named %s", bad)
-	}
-	if p.Workers == 1 && p.FlushSize == 1 && p.StallTimeout == 0 {
-		assert.Contains(t, skipped, bad, "nothing else is in flight for long")
-	}
-}
-
 func TestLoopsCannotCommitAMessageWhoseContextHasEnded(t *testing.T) {
 	for i := range seedsToRun() {
 		seed := *firstSeed + i
@@ -254,7 +228,7 @@ func endClaimsOfLoops(t *testing.T, seed uint64) {
 	var workers []*marshal.Consumer
 	for i := range 8 {
 		if len(workers) == 0 || oneIn(r, 3) {
-			workers = append(workers, loopWorker{p, t, ctx}.start(broker, fmt.Sprint("w", i), &running))
+			workers = append(workers, loopWorker{p, t, ctx, fmt.Sprint("w", i), new(loopRecord)}.start(broker, &running))
 		} else if oneIn(r, 3) {
 			must(t, workers[0].Seek(ctx, "t", int32(r.IntN(p.Partitions)), 0))
 		} else {

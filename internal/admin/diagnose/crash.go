@@ -18,9 +18,11 @@ type CrashHistory func(lease.Key) (extension.Crashes, bool)
 // workerAtFault is the advice for crashes that no message causes. A worker that restarts within its lease
 // keeps its partitions, so no other shows whether they are harmless.
 func workerAtFault(worker string) string {
-	return "The worker may be at fault too, as after a bad release. In that case stop " + worker +
-		", so that another tries its partitions, and replay any dead letters."
+	return "The worker may be at fault too, as after a bad release. In that case stop " + worker + ", so that another tries its partitions"
 }
+
+// replayAfterCrashes ends that advice where MaxCrashes may have blamed good messages.
+const replayAfterCrashes = ", and replay any dead letters."
 
 // crashLoop reports a partition with unfinished messages whose owners keep dying.
 func (g *Group) crashLoop(p Partition) Problem {
@@ -35,6 +37,7 @@ func (g *Group) crashLoop(p Partition) Problem {
 		Code: "crash_loop", Severity: Warning,
 		Advice: "If one message is the cause, Run finds it and gives up on it, and the crashes end. Otherwise read the workers' last output.",
 	}
+	end := replayAfterCrashes
 	switch {
 	case len(c.Blames) > 0:
 		problem.Offset = c.Blames[len(c.Blames)-1].Offset
@@ -43,15 +46,17 @@ func (g *Group) crashLoop(p Partition) Problem {
 		problem.Text = fmt.Sprintf("its owners have crashed repeatedly, so offsets %d to %d run one at a time because of MaxCrashes",
 			c.Suspects.From, c.Suspects.To-1)
 	default:
-		problem.Severity = Error
+		problem.Severity, end = Error, "."
 		problem.Text = fmt.Sprintf("its last %d owners crashed or were cut off, and none advanced the committed offset", c.Count)
 		problem.Advice = "A message of this partition, or of another with the same owners, may be killing the process. " +
-			"Read the workers' last output. If they use Run without RunOptions.MaxCrashes, set it: Run then finds such a message and gives up on it."
+			"Read the workers' last output. In a loop of your own, the message may come after the committed offset: " +
+			"log its offset when it panics, look at it with marshal peek, and use marshal skip if it may stay unprocessed. " +
+			"Only with Run, set RunOptions.MaxCrashes instead, which finds such a message and gives up on it."
 	}
 	worker := "it"
 	if p.Crashed != "" {
 		problem.Text, worker = problem.Text+"; the last to crash was "+p.Crashed, p.Crashed
 	}
-	problem.Advice += " " + workerAtFault(worker)
+	problem.Advice += " " + workerAtFault(worker) + end
 	return problem
 }

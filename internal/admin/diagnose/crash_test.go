@@ -23,6 +23,7 @@ func TestCrashLoopIsDiagnosedOnlyAfterRepeatedRecentCrashes(t *testing.T) {
 		"caught up":     {extension.Crashes{Count: 3, At: at}, 5, "^ +$"},
 		"long ago":      {extension.Crashes{Count: 3, At: at - time.Hour.Milliseconds()}, 100, "^ +$"},
 		"no MaxCrashes": {extension.Crashes{Count: 3, At: at}, 100, "^error its last 3 owners .*RunOptions.MaxCrashes"},
+		"a loop":        {extension.Crashes{Count: 3, At: at}, 100, "In a loop .*log its offset .*marshal skip.* Only with Run, set"},
 		"suspects":      {extension.Crashes{Count: 2, At: at, Suspects: window.Range{From: 8, To: 16}}, 100, "^warning .*offsets 8 to 15"},
 		"blamed":        {extension.Crashes{Count: 2, At: at, Blames: []extension.Blame{{Offset: 9}}}, 100, "^warning .*offset 9 ran alone"},
 	} {

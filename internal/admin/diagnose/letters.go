@@ -33,7 +33,7 @@ func (g *Group) deadLetters(s sharing) Problem {
 	case hasDetail(extension.DetailPermanent):
 		p.Advice = "The handler has returned Permanent for them."
 	case hasDetail(extension.DetailCrashes):
-		p.Advice = "The process crashed while each of them ran. Read the workers' last output. " + workerAtFault("it")
+		p.Advice = "The process crashed while each of them ran. Read the workers' last output. " + workerAtFault("it") + replayAfterCrashes
 	default:
 		p.Advice = "If RunOptions.MaxAttempts is set, an outage can use it up for good messages."
 	}

@@ -139,3 +139,34 @@ func (g *Group) findShared() {
 		letters.share(g.deadLetters(letters))
 	}
 }
+
+// lagging is a partition that is behind, and the index of that problem.
+type lagging struct {
+	Partition
+	problem int
+}
+
+// shareBacklog gives the problems of several partitions that are behind one text and one piece of advice, so that
+// they are shown together. cause is what their texts say after the figures.
+func (g *Group) shareBacklog(problems []Problem, all []lagging, cause string) {
+	var total Partition
+	for _, p := range all {
+		total.End, total.Age = total.End+max(p.Lag(), 0), max(total.Age, p.Age)
+	}
+	furthest := slices.MaxFunc(all, func(a, b lagging) int { return cmp.Compare(a.Lag(), b.Lag()) })
+	text := fmt.Sprintf("in %d partitions, %s%s; %s/%d has the highest lag, %d",
+		len(all), total.backlog(), cause, furthest.Key.Topic, furthest.Key.Partition, furthest.Lag())
+
+	// More workers help if they can relieve any of the owners.
+	claims := func(p lagging) int {
+		_, l, _ := g.w.Owner(p.Key.Topic, p.Key.Partition)
+		return min(g.w.HeldCount(l.Instance), 2)
+	}
+	example := slices.MaxFunc(all, func(a, b lagging) int {
+		return cmp.Or(cmp.Compare(claims(a), claims(b)), cmp.Compare(a.Lag(), b.Lag()))
+	})
+	advice := problems[example.problem].Advice
+	for _, p := range all {
+		problems[p.problem].Text, problems[p.problem].Advice = text, advice
+	}
+}

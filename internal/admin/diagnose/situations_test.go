@@ -161,7 +161,7 @@ func situations() []situation {
 			If the lag keeps growing, add workers or make the handler faster.`},
 		{"slow with a new owner", func(s *groupBuilder) { s.owner(); s.Late, s.NewOwner = true, true }, `
 			warning behind: lag is 95, and the oldest uncommitted message is over 15s old
-			Its owner is new, and is at offset 5. If workers keep exiting there, read their last output. If the lag keeps growing, add workers or make the handler faster.`},
+			The owner of orders/0 is new, and is at offset 5. If workers keep exiting there, read their last output. If the lag keeps growing, add workers or make the handler faster.`},
 		{"quiet partition with a new message", func(s *groupBuilder) { s.owner(); s.Unchanged = time.Hour }, ``},
 		{"stuck with messages in flight", func(s *groupBuilder) { s.heartbeat(s.owner(), 1); s.Late, s.Unchanged = true, 2*time.Minute }, `
 			error stuck: the committed offset has been 5 for at least 2m0s, and a has messages in flight
@@ -291,7 +291,7 @@ func situations() []situation {
 			}
 		}, `
 			error crash_loop: its last 3 owners crashed or were cut off, and none advanced the committed offset
-			A message of this partition, or of another with the same owners, may be killing the process. Read the workers' last output. If they use Run without RunOptions.MaxCrashes, set it: Run then finds such a message and gives up on it. The worker may be at fault too, as after a bad release. In that case stop it, so that another tries its partitions, and replay any dead letters.`},
+			A message of this partition, or of another with the same owners, may be killing the process. Read the workers' last output. In a loop of your own, the message may come after the committed offset: log its offset when it panics, look at it with marshal peek, and use marshal skip if it may stay unprocessed. Only with Run, set RunOptions.MaxCrashes instead, which finds such a message and gives up on it. The worker may be at fault too, as after a bad release. In that case stop it, so that another tries its partitions.`},
 		{"two messages fail", published(failing(2, none, among)), `
 			error retrying: offset 7 has been retried for 1m0s (attempt 3): the handler failed with an error; 2 messages are failing
 			The owner's log has the error. If the message may stay unprocessed, skip it.

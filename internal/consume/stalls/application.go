@@ -7,6 +7,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/window"
 )
 
 // Outside Run, Marshal sees only which messages the application takes and commits. The oldest uncommitted
@@ -44,13 +45,69 @@ func (m *Monitor) survey(parts []*Partition, now time.Duration) {
 	if m.last.uncommitted == 0 || !m.lostSince(m.last.at) {
 		m.last.uncommitted = uncommitted
 	}
+	m.overdue = m.findOverdue(parts, now)
 }
 
-// lastTaken returns the remark on what the application took last, if that adds to naming the oldest
+// lastOverdue takes the place of lastTaken in a pool whose other readers go on. The reader that hangs took
+// nothing after the message that it hangs on, so that is the last of the overdue ones.
+type lastOverdue struct {
+	window.Delivery
+	p       *Partition // nil if it would tell nothing new
+	applies bool
+}
+
+// findOverdue returns the lastOverdue of this round. A reader fills its buffer over some time, so a message
+// counts as overdue at half the age of the oldest.
+func (m *Monitor) findOverdue(parts []*Partition, now time.Duration) lastOverdue {
+	oldest, limit := oldestOf(parts), cmp.Or(m.config.StallTimeout, extension.MaxStall)
+	if oldest == nil || now-oldest.seen.Since < min(extension.MinStall, limit) {
+		return lastOverdue{}
+	}
+	if m.last.p != nil && (!m.isPassed(oldest, now) || m.skippedSince(m.last.at)) { // nothing shows that any reader goes on
+		return lastOverdue{}
+	}
+	last, several := lastOverdue{applies: true}, false
+	by := now - min((now-oldest.seen.Since)/2, limit)
+	for _, p := range parts {
+		if p.seen.Held == 0 || p.seen.Since > by {
+			continue
+		}
+		if d, found := p.Owner.LastHeld(by); found {
+			several = several || last.p != nil || d.Offset != p.seen.Oldest
+			if last.p == nil || d.Compare(last.Delivery) > 0 {
+				last.Delivery, last.p = d, p
+			}
+		}
+	}
+	if !several || m.skippedSince(oldest.seen.Since) { // after a skip, the last one is the good message before it
+		last.p = nil
+	}
+	return last
+}
+
+// oldestOf returns the partition with the oldest message in flight. It returns nil if there is none, and under Run.
+func oldestOf(parts []*Partition) (oldest *Partition) {
+	for _, p := range parts {
+		if p.seen.Held > 0 && !p.seen.Calls && (oldest == nil || p.seen.Since < oldest.seen.Since) {
+			oldest = p
+		}
+	}
+	return oldest
+}
+
+// isPassed reports whether the application has committed later messages than the oldest of p.
+func (m *Monitor) isPassed(p *Partition, now time.Duration) bool {
+	return p.Buffer.Status().Passed || now-m.conditions.committedAt < (now-p.seen.Since)/2
+}
+
+// lastTaken returns the remark on what the stuck reader took last, if that adds to naming the oldest
 // message. wall is the time at now.
 func (m *Monitor) lastTaken(now time.Duration, wall time.Time) (extension.Remark, bool) {
+	if o := &m.overdue; o.p != nil {
+		return extension.Remark{Kind: extension.LastOverdue, Key: o.p.Key, Offset: o.Offset, Last: o.Offset, Since: wall.Add(o.At - now)}, true
+	}
 	l := &m.last
-	if l.p == nil || l.uncommitted < 2 {
+	if m.overdue.applies || l.p == nil || l.uncommitted < 2 {
 		return extension.Remark{}, false
 	}
 	return extension.Remark{
@@ -73,13 +130,15 @@ func (m *Monitor) remarks(waits bool) (remarks []extension.Condition) {
 		remarks = append(remarks, extension.Remark{Kind: kind, Key: h.key, Offset: h.at, Since: w.wallAtZero.Add(h.since)}.Condition())
 	}
 	hung, skipped := m.unanswered(doubtHung, &m.hung), m.unanswered(doubtSkipped, &m.skipped)
-	if hung != nil {
+	if hung != nil && m.watchdog.certain {
 		add(extension.Hung, hung)
+	} else if hung != nil {
+		add(extension.MayHang, hung)
 	}
 	if waits && skipped != nil && !m.awaited && w.now-skipped.since >= extension.MinStall {
 		add(extension.StuckAfterSkip, skipped)
 	}
-	if r, ok := m.lastTaken(0, w.wallAtZero); ok && (hung != nil || waits && w.now-m.last.at >= extension.MinStall) {
+	if r, ok := m.lastTaken(0, w.wallAtZero); ok && (hung != nil || waits && (m.overdue.applies || w.now-m.last.at >= extension.MinStall)) {
 		remarks = append(remarks, r.Condition())
 	}
 	return remarks
@@ -91,21 +150,14 @@ const companyShare = 4
 // singleOut returns the partition whose oldest message stands out from all that are in flight, or nil. Either
 // it is the only one, or later messages have passed it and keep coming, and those in flight are much younger.
 func (m *Monitor) singleOut(parts []*Partition, now time.Duration) (oldest *Partition, passed bool) {
+	if oldest = oldestOf(parts); oldest == nil {
+		return nil, false
+	}
 	held, next := 0, now // when the second oldest was delivered
 	for _, p := range parts {
-		if p.seen.Held == 0 {
-			continue
+		if held += p.seen.Held; p != oldest && p.seen.Held > 0 {
+			next = min(next, p.seen.Since)
 		}
-		held += p.seen.Held
-		if oldest != nil {
-			next = min(next, max(p.seen.Since, oldest.seen.Since))
-		}
-		if oldest == nil || p.seen.Since < oldest.seen.Since {
-			oldest = p
-		}
-	}
-	if oldest == nil || oldest.seen.Calls {
-		return nil, false
 	}
 	// The application may still hang on a message that is no longer in flight, or in a flush that included it.
 	since, committedAt := oldest.seen.Since, m.conditions.committedAt
@@ -116,7 +168,7 @@ func (m *Monitor) singleOut(parts []*Partition, now time.Duration) (oldest *Part
 	if oldest.seen.Held > 1 {
 		next = min(next, cmp.Or(oldest.Owner.SecondSince(), now))
 	}
-	passed = oldest.Buffer.Status().Passed || now-committedAt < age/2
+	passed = m.isPassed(oldest, now)
 	stopped := m.last.p != nil && now-m.last.at >= m.conditions.threshold.At(now) // so it may hang on the last one
 	if held == 1 || passed && now-next < age/companyShare && !stopped {
 		return oldest, passed

@@ -1,6 +1,7 @@
 package stalls
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -37,10 +38,10 @@ func (m Moves) Skipped(k lease.Key, from, to int64) {
 // ClaimFacts describes a claim with an uncommitted message.
 type ClaimFacts struct {
 	TimedOut  bool // the message has exceeded StallTimeout
-	Moved     bool // a member has already given the partition up at this offset
+	Moved     bool // it is on its second attempt; see secondAttempt
 	Successor bool // another member could take the claim
 	Draining  bool
-	Pinned    bool
+	Undrained bool // a drain has waited for it in vain
 	Withdrawn bool // the consumer is releasing its partitions; see watchdog
 }
 
@@ -48,32 +49,103 @@ type ClaimFacts struct {
 func (f ClaimFacts) GivesUp() bool { return f.TimedOut && !f.Moved && f.Successor }
 
 // Pins reports whether the claim is kept out of ordinary handovers. A pin costs a Join record, so a
-// message that is merely on its second attempt gets one only when a handover begins.
+// message that is merely on its second attempt gets one only when a handover would pass it on.
 func (f ClaimFacts) Pins() bool {
 	if f.Moved {
-		return f.TimedOut || f.Draining || f.Pinned || f.Withdrawn
+		return f.TimedOut || f.Undrained || f.Withdrawn
 	}
 	return f.TimedOut && f.Withdrawn && !f.Successor
 }
 
+// secondAttempt follows a partition that another member has given up. That member may have held good messages
+// in a buffer, so the one that hung it can lie beyond the committed offset. The attempt therefore covers all
+// messages that the partition had when it came here.
+type secondAttempt struct {
+	begun      bool
+	end        int64         // the partition's end offset as first seen, or 0
+	advancedAt time.Duration // Mono when its committed offset had first advanced, or 0
+	undrained  bool          // a drain has waited in vain for the offset that follows
+	offset     int64
+}
+
+// recoveryTimeouts ends a second attempt in a long backlog. The other member got no further than it could in one
+// StallTimeout. This one may be slower, because it has taken over other partitions too.
+const recoveryTimeouts = 4
+
+// isSecondAttempt reports whether the oldest message in flight may already have hung another member, which gave
+// the partition up at the offset movedAt.
+func (m *Monitor) isSecondAttempt(p *Partition, movedAt int64, timedOut bool, now time.Duration) bool {
+	a, status := &p.second, p.Buffer.Status()
+	unchanged := status.Position == movedAt
+	a.begun = a.begun || unchanged || p.Start == movedAt
+	if !a.begun {
+		return false
+	}
+	a.end = cmp.Or(a.end, max(status.End, 0))
+	if !unchanged {
+		a.advancedAt = cmp.Or(a.advancedAt, now)
+		if status.Position >= a.end {
+			return false
+		}
+	}
+	switch d := p.Owner.Deliveries(); {
+	case d.Held == 0:
+		return false
+	case unchanged:
+		return timedOut || d.Oldest == movedAt
+	default:
+		return d.Oldest < a.end && d.Since-a.advancedAt < recoveryTimeouts*m.config.StallTimeout
+	}
+}
+
+// outlastedDrain reports whether the oldest message in flight was also the oldest when a drain ran out of time.
+func (p *Partition) outlastedDrain(drainOver bool) bool {
+	a, oldest := &p.second, p.Owner.Deliveries().Oldest
+	a.undrained, a.offset = drainOver || a.undrained && a.offset == oldest, oldest
+	return a.undrained
+}
+
 // Deciding returns the partition of a claim that decides what happens to it, or nil if none is stalled
-// or on its second attempt. It sets TimedOut and Moved.
-func Deciding(parts []*Partition, movedAt Moves) (found *Partition, f ClaimFacts) {
+// or on its second attempt. It sets TimedOut, Moved and Undrained. drainOver says that the claim's drain
+// has run out of time.
+func (m *Monitor) Deciding(parts []*Partition, moves Moves, drainOver bool, now time.Duration) (found *Partition, f ClaimFacts) {
 	for _, p := range parts {
 		timedOut := p.stalledSince.Load() > 0 && p.at == p.Owner.Deliveries().Oldest
-		at, moved := movedAt[p.Key]
-		if moved = moved && at == p.Buffer.Position(); moved {
-			d := p.Owner.Deliveries()
-			moved = d.Held > 0 && (timedOut || d.Oldest == at)
-		}
+		at, moved := moves[p.Key]
+		moved = moved && m.isSecondAttempt(p, at, timedOut, now)
 		if moved && timedOut {
 			return p, ClaimFacts{TimedOut: true, Moved: true}
 		}
-		if (moved || timedOut) && !f.TimedOut {
-			found, f = p, ClaimFacts{TimedOut: timedOut, Moved: moved}
+		undrained := moved && p.outlastedDrain(drainOver)
+		if !f.TimedOut && (timedOut || moved && !f.Undrained) {
+			found, f = p, ClaimFacts{TimedOut: timedOut, Moved: moved, Undrained: undrained}
 		}
 	}
 	return found, f
+}
+
+// marks decides when a member clears its unfit marks, which keep the partitions that it has given up from
+// returning. If the application could commit nothing at all, those partitions were not the cause, and it must get
+// its share back as after a withdrawal. That is tried once, and again only after a commit.
+type marks struct {
+	gaveUpAt, clearedAt time.Duration // Mono, or 0
+}
+
+// GaveUp records that a claim is released as unfit.
+func (m *Monitor) GaveUp(now time.Duration) {
+	if now-m.conditions.committedAt > m.config.StallTimeout/2 {
+		m.marks.gaveUpAt = now
+	}
+}
+
+// ClearsMarks reports, once, that it is time to clear the unfit marks.
+func (m *Monitor) ClearsMarks(now time.Duration) bool {
+	k := &m.marks
+	if k.gaveUpAt == 0 || now-k.gaveUpAt < firstTrialAfter(m.config.StallTimeout) || m.conditions.committedAt < k.clearedAt {
+		return false
+	}
+	*k = marks{clearedAt: now}
+	return true
 }
 
 // Timeout describes the message of p that has timed out.
@@ -89,7 +161,7 @@ func (m *Monitor) ReportKept(p *Partition, f ClaimFacts, now time.Duration) {
 	}
 	outcome := "no other member can take it, so the partition stays here"
 	if f.Moved {
-		outcome = "another member already stalled at this offset, so the partition stays here; fix the handler, or ask marshal why whether to skip a message"
+		outcome = "another member already stalled at or shortly before this offset, so the partition stays here; fix the handler, or ask marshal why whether to skip a message"
 	}
 	p.quietUntil, p.warnedMoved = now+problems.ReportEvery, f.Moved
 	m.host.Stalled(p, m.Timeout(p, outcome, now))

@@ -53,10 +53,12 @@ type Monitor struct {
 	config     Config
 	host       Host
 	watchdog   watchdog
+	marks      marks
 	remindAt   time.Duration // Mono of the next warning that nothing is read
 	conditions conditionWatch
 
 	last         lastTaken
+	overdue      lastOverdue
 	awaited      bool // a reader may be waiting for a message
 	warnedOfPace bool
 }

@@ -12,12 +12,17 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/sentinel"
+	"github.com/kafka-marshal/marshal/internal/window"
 )
 
 func TestWatchdogUnsubscribesAHungApplication(t *testing.T) {
 	t.Parallel()
 	const limit = time.Second
 	busy, withdrawn := watchdog{busy: true}, watchdog{busy: true, withdrawn: true}
+	onTrial := watchdog{busy: true, trial: trial{unanswered: true}}
+	waiting := func(d time.Duration) HangFacts {
+		return HangFacts{Others: true, Channel: true, Offered: true, Waited: d}
+	}
 	group, channel := HangFacts{Others: true}, HangFacts{Others: true, Channel: true}
 	for name, tt := range map[string]struct {
 		before           watchdog
@@ -38,8 +43,12 @@ func TestWatchdogUnsubscribesAHungApplication(t *testing.T) {
 		"still hung":                  {before: withdrawn, facts: group, now: time.Hour, want: true},
 		"recovered":                   {before: withdrawn, polled: true, inFlight: true, facts: group},
 		"the others have left":        {before: withdrawn},
-		"channel, before the trial":   {before: withdrawn, facts: channel, now: minProbeAfter - 1, want: true},
-		"channel, trial":              {before: withdrawn, facts: channel, now: minProbeAfter},
+		"channel, before the trial":   {before: withdrawn, facts: channel, now: 24*time.Second - 1, want: true},
+		"channel, trial":              {before: withdrawn, facts: channel, now: 24 * time.Second},
+		"channel, trial is needless":  {before: withdrawn, facts: waiting(time.Hour), now: time.Hour, want: true},
+		"trial, message just sent":    {before: onTrial, facts: waiting(trialPatience - 1)},
+		"trial, message not taken":    {before: onTrial, facts: waiting(trialPatience), want: true},
+		"trial, busy with the first":  {before: onTrial, polled: true, inFlight: true, facts: waiting(trialPatience)},
 	} {
 		w := tt.before
 		w.observe(tt.polled, tt.inFlight, tt.now)
@@ -59,8 +68,8 @@ func TestStalledClaimIsReleasedOrExemptedFromRebalancing(t *testing.T) {
 		"no successor":              {facts: ClaimFacts{TimedOut: true}},
 		"no successor, hung":        {facts: ClaimFacts{TimedOut: true, Withdrawn: true}, pins: true},
 		"second attempt":            {facts: ClaimFacts{Moved: true}},
-		"second attempt, rebalance": {facts: ClaimFacts{Moved: true, Draining: true}, pins: true},
-		"second attempt, resumed":   {facts: ClaimFacts{Moved: true, Pinned: true}, pins: true},
+		"second attempt, rebalance": {facts: ClaimFacts{Moved: true, Draining: true}},
+		"second attempt, undrained": {facts: ClaimFacts{Moved: true, Undrained: true}, pins: true},
 		"second timeout":            {facts: ClaimFacts{Moved: true, TimedOut: true, Successor: true}, pins: true},
 	} {
 		assert.Equal(t, tt.givesUp, tt.facts.GivesUp(), name)
@@ -87,15 +96,16 @@ func newFakeHost(stallTimeout time.Duration) *fakeHost {
 	return f
 }
 
-func (f *fakeHost) Deliveries() Deliveries                 { return f.deliveries }
-func (f *fakeHost) SecondSince() time.Duration             { return 0 }
-func (f *fakeHost) Ignored() (int64, bool)                 { return 0, f.unread }
-func (f *fakeHost) GroupPaused() bool                      { return f.paused }
-func (f *fakeHost) PausedLocally() bool                    { return false }
-func (f *fakeHost) Stalled(_ *Partition, s Stall)          { f.stalls = append(f.stalls, s) }
-func (f *fakeHost) Report(_ string, _ *Partition, s Stall) { f.stalls = append(f.stalls, s) }
-func (f *fakeHost) Warn(text string)                       { f.stalls = append(f.stalls, Stall{Text: text}) }
-func (f *fakeHost) Clear(string)                           {}
+func (f *fakeHost) Deliveries() Deliveries                         { return f.deliveries }
+func (f *fakeHost) SecondSince() time.Duration                     { return 0 }
+func (f *fakeHost) LastHeld(time.Duration) (window.Delivery, bool) { return window.Delivery{}, false }
+func (f *fakeHost) Ignored() (int64, bool)                         { return 0, f.unread }
+func (f *fakeHost) GroupPaused() bool                              { return f.paused }
+func (f *fakeHost) PausedLocally() bool                            { return false }
+func (f *fakeHost) Stalled(_ *Partition, s Stall)                  { f.stalls = append(f.stalls, s) }
+func (f *fakeHost) Report(_ string, _ *Partition, s Stall)         { f.stalls = append(f.stalls, s) }
+func (f *fakeHost) Warn(text string)                               { f.stalls = append(f.stalls, Stall{Text: text}) }
+func (f *fakeHost) Clear(string)                                   {}
 
 // rounds runs the monitor's checks once for each second between two times.
 func (f *fakeHost) rounds(from, to time.Duration) {
@@ -111,7 +121,7 @@ func TestAnUncommittedMessageTimesOutUnlessThePartitionIsPaused(t *testing.T) {
 	f.rounds(time.Second, 5*time.Second)
 	assert.Zero(t, f.parts[0].StalledFor(5*time.Second))
 	f.rounds(6*time.Second, 6*time.Second)
-	_, facts := Deciding(f.parts, map[lease.Key]int64{f.parts[0].Key: 7})
+	_, facts := f.Deciding(f.parts, Moves{f.parts[0].Key: 7}, false, 6*time.Second)
 	assert.Equal(t, ClaimFacts{TimedOut: true, Moved: true}, facts)
 
 	f.NoteHang(f.HangOf(f.parts[0], 6*time.Second))

@@ -7,6 +7,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/window"
 )
 
 // Owner describes the delivery of one partition.
@@ -15,6 +16,8 @@ type Owner interface {
 	Deliveries() Deliveries
 	// SecondSince returns when the second oldest of them was delivered (Mono), or 0. It is not for Run.
 	SecondSince() time.Duration
+	// LastHeld returns the last message in flight that was delivered by the given time. It is not for Run.
+	LastHeld(by time.Duration) (window.Delivery, bool)
 	// Ignored returns the number of deliveries from all partitions so far, and whether this one has
 	// messages that may be delivered while no reader is asking for any.
 	Ignored() (delivered int64, waiting bool)
@@ -48,9 +51,11 @@ type Partition struct {
 	Owner  Owner
 	Key    lease.Key
 	Epoch  int64
+	Start  int64 // the offset at which the claim began
 	Buffer *fetch.Partition
 
-	seen Deliveries // in this round
+	seen   Deliveries // in this round
+	second secondAttempt
 
 	at           int64         // the oldest offset in flight as last seen
 	from         time.Duration // Mono when that offset was first seen

@@ -2,9 +2,16 @@ package stalls
 
 import "time"
 
-// minProbeAfter is the shortest time after which a withdrawn reader of ConsumeChannel subscribes
-// again on trial. A goroutine that waits on a channel is invisible until it is sent a message.
-const minProbeAfter = 30 * time.Second
+// A goroutine that waits on a channel is invisible until it is sent a message. So a withdrawn reader of
+// ConsumeChannel subscribes again on trial, and withdraws again if nobody takes its first message.
+const (
+	// minTrialInterval, or StallTimeout if that is longer, is the time in which an idle worker gets its share back.
+	minTrialInterval = 30 * time.Second
+	// trialPatience is how long that message may wait in the channel.
+	trialPatience = time.Second
+	// trialCostFactor is how many times longer the next wait is than a trial that held the others up.
+	trialCostFactor = 15
+)
 
 // watchdog decides when a consumer withdraws its subscription because the application hangs: it was
 // given a message, and has neither polled nor committed for StallTimeout. Only the loop writes to it.
@@ -14,18 +21,46 @@ type watchdog struct {
 	since     time.Duration // monotonic; when busy or withdrawn last changed
 	observed  time.Duration // monotonic; when observe was last called
 	withdrawn bool          // guarded by the group's lock
+	certain   bool          // the silent application cannot be waiting on the channel
+	trial     trial         // the latest
 }
+
+// trial is a subscription that was restored without a sign of life.
+type trial struct {
+	began      time.Duration // monotonic; 0 once it has ended
+	offsets    int64         // HangFacts.Offsets at that time
+	unanswered bool          // the application has shown no life since
+	cost       time.Duration // how long it held up partitions that other members could read
+}
+
+// wait returns the time from a withdrawal to the next trial.
+func (t trial) wait(limit time.Duration) time.Duration {
+	if t.cost == 0 {
+		return firstTrialAfter(limit)
+	}
+	return max(limit, minTrialInterval, min(trialCostFactor*t.cost, 10*limit))
+}
+
+// firstTrialAfter leaves a fifth of the interval for the handovers.
+func firstTrialAfter(limit time.Duration) time.Duration { return max(limit, minTrialInterval) / 5 * 4 }
 
 // HangFacts is what a watchdog decides on, apart from time.
 type HangFacts struct {
-	Others  bool // another member subscribes to the consumer's topics
-	Channel bool // the application reads ConsumeChannel
-	Offered bool // a message waits in that channel, so no goroutine is receiving
+	Others  bool          // another member subscribes to the consumer's topics
+	Channel bool          // the application reads ConsumeChannel
+	Offered bool          // a message waits in that channel, so no goroutine is receiving
+	Waited  time.Duration // for how long
+
+	// Offsets returns the sum of the group's committed offsets in those topics.
+	Offsets func() int64
 }
 
 // observe records whether the application has shown life since the last call, and has a message now.
 func (w *watchdog) observe(polled, inFlight bool, now time.Duration) {
 	w.observed = now
+	if polled {
+		w.certain, w.trial.unanswered = false, false
+	}
 	if polled || !w.busy {
 		w.busy, w.since = inFlight && !(polled && w.withdrawn), now
 	}
@@ -40,10 +75,22 @@ func (w *watchdog) withdraws(f HangFacts, limit, now time.Duration) bool {
 	switch {
 	case !w.busy || !f.Others:
 		return false
-	case w.withdrawn:
-		return !f.Channel || now-w.since < max(minProbeAfter, 10*limit)
+	case w.withdrawn: // a partition that has stayed here may make a trial needless
+		return !f.Channel || f.Offered || now-w.since < w.trial.wait(limit)
+	case w.trial.unanswered && f.Waited >= trialPatience:
+		return true
 	}
 	return w.expired(limit) && (!f.Channel || f.Offered)
+}
+
+// endTrial is called at a withdrawal. committedAt is when the application last advanced an offset. A trial
+// that was not followed by a commit has held the group up, unless nobody could commit, as in an outage.
+func (w *watchdog) endTrial(f HangFacts, committedAt, now time.Duration) {
+	t := w.trial
+	w.certain, w.trial = w.certain || t.unanswered, trial{}
+	if t.began > committedAt && f.Offsets() != t.offsets {
+		w.trial.cost = now - t.began
+	}
 }
 
 // Withdrawn reports whether the consumer's subscription is withdrawn. The caller holds the group's lock.
@@ -53,11 +100,20 @@ func (m *Monitor) Withdrawn() bool { return m.watchdog.withdrawn }
 // only if it needs them. The caller holds the group's lock.
 func (m *Monitor) CheckHang(facts func() HangFacts, now time.Duration) bool {
 	w, limit := &m.watchdog, m.config.StallTimeout
-	if !w.withdrawn && !(w.expired(limit) && m.doubts.Load()&doubtQuiet != 0) || w.withdraws(facts(), limit, now) == w.withdrawn {
+	if suspect := w.expired(limit) || w.trial.unanswered; !w.withdrawn && !(suspect && m.doubts.Load()&doubtQuiet != 0) {
 		return false
 	}
-	if w.withdrawn, w.since = !w.withdrawn, now; w.withdrawn {
+	f := facts()
+	w.certain = w.certain || !f.Channel || w.withdrawn && f.Waited >= trialPatience
+	if w.withdraws(f, limit, now) == w.withdrawn {
+		return false
+	}
+	w.withdrawn, w.since = !w.withdrawn, now
+	if w.withdrawn {
+		w.endTrial(f, m.conditions.committedAt, now)
 		m.NoteHang(new(w.message)) // its claim may have ended before it timed out
+	} else if w.busy && f.Others {
+		w.trial = trial{began: now, offsets: f.Offsets(), unanswered: true}
 	}
 	return true
 }

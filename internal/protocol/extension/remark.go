@@ -32,10 +32,15 @@ const (
 	// LastTaken names the message that the application took last. Its loop may hang on that message, or
 	// in something that it does for all the uncommitted ones.
 	LastTaken RemarkKind = "the application took it last"
+	// LastOverdue names the last delivered of several overdue messages, while other readers go on.
+	LastOverdue RemarkKind = "it is the newest overdue message"
 	// StuckAfterSkip names a message that was skipped while the application had it.
 	StuckAfterSkip RemarkKind = "it was skipped, and the application has not polled since"
 	// Hung names a message that has exceeded StallTimeout.
 	Hung RemarkKind = "it timed out, and the application has not polled since"
+	// MayHang is Hung for an application that may be waiting on its channel. A reader that does not know it
+	// takes it for Hung.
+	MayHang = Hung + ", but may be waiting"
 )
 
 const (
@@ -62,11 +67,12 @@ func (c Condition) IsRemark() bool { return c.Epoch == remarkEpoch }
 func (s *State) Remarks(id lease.InstanceID) (remarks []Remark) {
 	conditions, _ := DecodeConditions(s.conditions[id].body)
 	for _, c := range conditions {
-		for _, kind := range []RemarkKind{LastTaken, StuckAfterSkip, Hung} {
+		for _, kind := range []RemarkKind{LastTaken, LastOverdue, StuckAfterSkip, MayHang, Hung} {
 			if rest, found := strings.CutPrefix(c.Reason, string(kind)); found && c.IsRemark() {
 				r := Remark{Kind: kind, Key: c.Key, Offset: c.Offset, Last: c.Offset, Uncommitted: c.Failing, Since: time.UnixMilli(c.Since)}
 				_, _ = fmt.Sscanf(rest, batchSuffix, &r.Last) // only a batch has it
 				remarks = append(remarks, r)
+				break
 			}
 		}
 	}
@@ -98,7 +104,9 @@ func (r Remark) Text(now time.Time) string {
 	switch r.Kind {
 	case StuckAfterSkip:
 		return fmt.Sprintf("%s was skipped %v ago, and the application has not polled since", what, ago)
-	case Hung:
+	case LastOverdue:
+		return fmt.Sprintf("the newest overdue message is %s, delivered %v ago", what, ago)
+	case Hung, MayHang:
 		return fmt.Sprintf("%s, delivered %v ago, timed out, and the application has not polled since", what, ago)
 	}
 	return fmt.Sprintf("the application last took %s, %v ago, and has %d uncommitted messages", what, ago, r.Uncommitted)

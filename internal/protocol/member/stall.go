@@ -33,6 +33,18 @@ func (m *Member) applyStalls(c *joinContent) {
 	}
 }
 
+// ClearMarks writes our Join again, which removes our unfit marks.
+func (m *Member) ClearMarks(now Now) Output {
+	if m.stage == ended {
+		return m.finalOutput()
+	}
+	m.observeTime(now)
+	if m.stage == joined {
+		m.join.repeat, m.claims.stale = true, true
+	}
+	return m.advance(now)
+}
+
 // OthersSubscribe reports whether another live member subscribes to one of the topics.
 func (m *Member) OthersSubscribe(topics []string) bool {
 	listed := func(t lease.TopicInterest) bool { return slices.Contains(topics, t.Topic) }

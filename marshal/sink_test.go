@@ -1,0 +1,285 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/testutil"
+)
+
+// sinkFleet runs workers whose readers of ConsumeChannel each flush a buffer every 20 messages or 200 ms.
+// The message "bad" hangs its reader.
+type sinkFleet struct {
+	*loopFleet
+	partitions int32
+	workers    map[string]loopWorker
+
+	cutOff sync.Map    // the client IDs that cannot reach the store
+	down   atomic.Bool // none can
+	blocks bool        // a flush waits for the store even after its messages' contexts have ended
+}
+
+const sinkTimeout = 30 * time.Second
+
+func newSinkFleet(t *testing.T, partitions int32) *sinkFleet {
+	return &sinkFleet{loopFleet: newLoopFleet(t, testutil.WithTopic("t", partitions)), partitions: partitions, workers: map[string]loopWorker{}}
+}
+
+// startSinks starts a worker for each client ID, and waits until they have their shares.
+func (f *sinkFleet) startSinks(o marshal.ConsumerOptions, readers int, clients ...string) {
+	for _, client := range clients {
+		f.read = func(ctx context.Context, c *marshal.Consumer, _ func(*marshal.Message)) {
+			var pool sync.WaitGroup
+			for range readers {
+				pool.Go(func() { f.sink(ctx, client, c.ConsumeChannel()) })
+			}
+			pool.Wait()
+		}
+		f.workers[client] = f.start(client, o, nil)
+	}
+	time.Sleep(5 * time.Second)
+}
+
+func (f *sinkFleet) sink(ctx context.Context, client string, messages <-chan *marshal.Message) {
+	var buffer []*marshal.Message
+	var due <-chan time.Time
+	for {
+		select {
+		case msg, open := <-messages:
+			if !open {
+				return
+			}
+			if string(msg.Value) == "bad" {
+				f.hang(client)
+			}
+			if buffer = append(buffer, msg); len(buffer) == 1 {
+				due = time.After(200 * time.Millisecond)
+			}
+			if len(buffer) < 20 {
+				continue
+			}
+		case <-due:
+		}
+		f.flush(ctx, client, buffer)
+		buffer, due = nil, nil
+	}
+}
+
+// flush retries until the store is back, or the messages' contexts have ended. It commits none of those.
+func (f *sinkFleet) flush(ctx context.Context, client string, buffer []*marshal.Message) {
+	for ctx.Err() == nil {
+		_, cutOff := f.cutOff.Load(client)
+		reachable := !cutOff && !f.down.Load()
+		if reachable || !f.blocks {
+			buffer = slices.DeleteFunc(buffer, func(m *marshal.Message) bool { return m.Context().Err() != nil })
+		}
+		if reachable || len(buffer) == 0 {
+			for _, m := range buffer {
+				_ = m.Commit() // this fails if the partition has just moved
+			}
+			return
+		}
+		time.Sleep(time.Second)
+	}
+}
+
+// flow writes two messages to each partition every second, for the given time. It calls each after every partition.
+func (f *sinkFleet) flow(d time.Duration, each func()) {
+	for range d / time.Second {
+		for p := range f.partitions {
+			f.write(p, "good", "good")
+			if time.Sleep(time.Second / time.Duration(f.partitions)); each != nil {
+				each()
+			}
+		}
+	}
+}
+
+// write writes one batch.
+func (f *sinkFleet) write(partition int32, values ...string) {
+	var batch []testutil.Message
+	for _, v := range values {
+		batch = append(batch, testutil.Text(v))
+	}
+	_, err := f.Produce("t", partition, batch...)
+	assert.NoError(f.t, err)
+}
+
+// share returns how many partitions a worker owns.
+func (f *sinkFleet) share(client string) (n int) {
+	for _, k := range f.workers[client].State().Keys {
+		if k.Instance != "" && k.Client == client {
+			n++
+		}
+	}
+	return n
+}
+
+func (f *sinkFleet) checkRecovered() {
+	f.t.Helper()
+	for client, w := range f.workers {
+		assert.Equal(f.t, int(f.partitions)/len(f.workers), f.share(client), client)
+		assert.NoError(f.t, w.Healthy(), client)
+	}
+	assert.Empty(f.t, f.problems("hung_member"))
+}
+
+func TestSinksGetTheirSharesBackAfterAnOutage(t *testing.T) {
+	for name, c := range map[string]struct {
+		outage time.Duration
+		blocks bool
+	}{
+		"just beyond StallTimeout": {outage: 32 * time.Second},
+		"during a trial":           {outage: 75 * time.Second},
+		"after a trial":            {outage: 100 * time.Second},
+		"after a failed trial":     {outage: 75 * time.Second, blocks: true},
+	} {
+		simulateSubtest(t, name, func(t *testing.T) {
+			f := newSinkFleet(t, 6)
+			f.blocks = c.blocks
+			f.startSinks(marshal.ConsumerOptions{StallTimeout: sinkTimeout}, 4, "a", "b", "c")
+			f.flow(2*time.Second, nil)
+			f.down.Store(true)
+			f.flow(c.outage, nil)
+			f.down.Store(false)
+			f.flow(sinkTimeout, nil)
+			f.checkRecovered()
+		})
+	}
+}
+
+func TestTrialsOfAHungWorkerAreShort(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newSinkFleet(t, 4)
+		f.blocks = true
+		f.startSinks(marshal.ConsumerOptions{StallTimeout: sinkTimeout}, 1, "a", "b")
+		f.cutOff.Store("a", true)
+		f.flow(sinkTimeout+10*time.Second, nil)
+		assert.Contains(t, f.run("why"), "a may hang: offset")
+
+		var held time.Duration
+		f.flow(3*time.Minute, func() {
+			if f.share("a") > 0 {
+				held += time.Second / 4
+			}
+		})
+		assert.Positive(t, held)
+		assert.Less(t, held, 3*time.Minute/19, "that is one StallTimeout in the rest of ten minutes")
+		assert.Contains(t, f.run("why"), "a hangs: offset")
+
+		f.cutOff.Clear()
+		f.flow(35*time.Second, nil)
+		f.checkRecovered()
+	})
+}
+
+// Such a worker takes messages in each trial, and holds them for a whole StallTimeout.
+func TestTrialsAreRareIfOnlyOneWorkerCannotReachTheStore(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newSinkFleet(t, 4)
+		f.startSinks(marshal.ConsumerOptions{StallTimeout: 10 * time.Second}, 1, "a", "b")
+		f.cutOff.Store("a", true)
+		f.flow(140*time.Second, nil)
+		assert.Equal(t, 1, f.workers["a"].logs.Count("info", "accepting partitions of t again"))
+	})
+}
+
+func TestBadMessageHangsTwoSinksAtMost(t *testing.T) {
+	for _, readers := range []int{1, 4} {
+		simulateSubtest(t, fmt.Sprint(readers, " readers"), func(t *testing.T) {
+			f := newSinkFleet(t, 1)
+			f.startSinks(timeOutSoon, readers, "a", "b", "c", "d", "e")
+			f.send(0, good(7)...) // each next owner fills its buffers from another offset, and so flushes some
+			f.write(0, slices.Concat(good(19*readers), []string{"bad"}, good(100))...)
+			f.flow(20*time.Second, nil)
+			f.startSinks(timeOutSoon, readers, "f")
+			f.flow(20*time.Second, nil)
+			assert.Len(t, f.hungWorkers(), 2)
+		})
+	}
+}
+
+func TestPartitionMovesAgainOnceItHasRecovered(t *testing.T) {
+	for name, c := range map[string]struct {
+		backlog int
+		later   time.Duration
+	}{"caught up": {2, 3 * time.Second}, "still in its backlog": {100, 30 * time.Second}} {
+		simulateSubtest(t, name, func(t *testing.T) {
+			f := newSinkFleet(t, 1)
+			var broken atomic.Bool
+			for _, client := range []string{"a", "b", "c"} {
+				f.start(client, timeOutSoon, func(msg *marshal.Message) {
+					if broken.Swap(false) {
+						f.hang(client)
+					}
+					time.Sleep(500 * time.Millisecond)
+					_ = msg.Commit() // this fails if the partition has moved
+				})
+			}
+			time.Sleep(5 * time.Second)
+			broken.Store(true)
+			f.write(0, good(c.backlog)...)
+			time.Sleep(8*time.Second + c.later)
+			broken.Store(true)
+			f.write(0, "good")
+			time.Sleep(time.Minute)
+			assert.Len(t, f.hungWorkers(), 2)
+			assert.Empty(t, f.problems("stalled"), "the third worker has handled everything")
+		})
+	}
+}
+
+func TestWhyAndTheLogNameTheNewestOverdueMessageOfAPool(t *testing.T) {
+	for _, o := range []marshal.ConsumerOptions{{}, {StallTimeout: 10 * time.Second}} {
+		simulateSubtest(t, fmt.Sprint(o.StallTimeout), func(t *testing.T) {
+			f := newSinkFleet(t, 2)
+			f.startSinks(o, 4, "a")
+			f.send(0, good(5)...)
+			f.write(1, append(good(23), "bad")...)
+			f.flow(25*time.Second, nil)
+
+			const named = "the newest overdue message is offset 23 of t/1, delivered "
+			why, log := f.run("why"), strings.Join(f.workers["a"].logs.Lines(), "\n")
+			assert.Contains(t, why, named)
+			assert.Equal(t, strings.Count(why, "marshal peek"), strings.Count(why, "marshal peek -topic t -partition 1 -offset 23 "), why)
+			assert.Contains(t, why, "Nothing shows yet that this message is at fault")
+			assert.NotContains(t, why, "marshal skip")
+			assert.Contains(t, log, named)
+			assert.NotContains(t, why+log, "last took")
+
+			f.run("skip -topic t -partition 1 -offset 23")
+			f.flow(10*time.Second, nil)
+			assert.NotContains(t, f.run("why"), "newest overdue", "the others in that buffer are good")
+		})
+	}
+}
+
+func TestWhyPrintsOneBlockForABacklogOfManyPartitions(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newSinkFleet(t, 12)
+		for p := range f.partitions {
+			f.write(p, good(100+10*int(p))...)
+		}
+		for _, client := range []string{"a", "b", "c", "d", "e", "f", "g"} { // some own one partition, and some two
+			f.start(client, marshal.ConsumerOptions{}, func(msg *marshal.Message) {
+				time.Sleep(500 * time.Millisecond)
+				_ = msg.Commit() // this fails if the partition has moved
+			})
+		}
+		time.Sleep(25 * time.Second)
+		why := f.run("why")
+		assert.Equal(t, 1, strings.Count(why, "behind: "), why)
+		assert.Regexp(t, `WARNING behind: t/0, .*\n  in 12 partitions, lag is \d+, and the oldest .*; t/\d+ has the highest lag, \d+\n.*add workers`, why)
+		assert.Len(t, f.problems("behind"), 12, "a script still finds each partition")
+		assert.Regexp(t, `behind: t/3\n  lag is`, f.run("why -topic t -partition 3"))
+	})
+}

@@ -194,18 +194,50 @@ func TestTrialsAreRareIfOnlyOneWorkerCannotReachTheStore(t *testing.T) {
 }
 
 func TestBadMessageHangsTwoSinksAtMost(t *testing.T) {
-	for _, readers := range []int{1, 4} {
-		simulateSubtest(t, fmt.Sprint(readers, " readers"), func(t *testing.T) {
-			f := newSinkFleet(t, 1)
-			f.startSinks(timeOutSoon, readers, "a", "b", "c", "d", "e")
-			f.send(0, good(7)...) // each next owner fills its buffers from another offset, and so flushes some
-			f.write(0, slices.Concat(good(19*readers), []string{"bad"}, good(100))...)
-			f.flow(20*time.Second, nil)
-			f.startSinks(timeOutSoon, readers, "f")
-			f.flow(20*time.Second, nil)
-			assert.Len(t, f.hungWorkers(), 2)
-		})
-	}
+	simulate(t, func(t *testing.T) {
+		f := newSinkFleet(t, 1)
+		f.startSinks(timeOutSoon, 4, "a", "b", "c", "d", "e")
+		f.write(0, slices.Concat(good(77), []string{"bad"}, good(100))...)
+		f.flow(40*time.Second, nil)
+		assert.Len(t, f.hungWorkers(), 2)
+	})
+}
+
+func TestHandoverDoesNotPassOnABadMessageDuringItsSecondAttempt(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f, o := newSinkFleet(t, 1), marshal.ConsumerOptions{StallTimeout: 10 * time.Second}
+		f.aggregate("a", o, 10)
+		time.Sleep(time.Second)
+		f.aggregate("b", o, 3) // it commits some of the messages that were in the buffer of a
+		time.Sleep(5 * time.Second)
+		f.send(0, append(good(7), "bad")...)
+		time.Sleep(14 * time.Second)
+		assert.Equal(t, []string{"a", "b"}, f.hungWorkers())
+
+		f.aggregate("c", o, 1)
+		f.run("drain -client b")
+		time.Sleep(20 * time.Second)
+		assert.Equal(t, []string{"a", "b"}, f.hungWorkers())
+	})
+}
+
+// Such workers never withdraw, so only their unfit marks keep the partitions from returning.
+func TestWorkersThatKeepReadingGetTheirSharesBackAfterAnOutage(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newSinkFleet(t, 4)
+		for _, client := range []string{"a", "b"} {
+			f.workers[client] = f.start(client, timeOutSoon, func(msg *marshal.Message) {
+				go f.flush(t.Context(), client, []*marshal.Message{msg})
+			})
+		}
+		time.Sleep(5 * time.Second)
+		f.cutOff.Store("a", true)
+		f.flow(20*time.Second, nil)
+		assert.Zero(t, f.share("a"))
+		f.cutOff.Clear()
+		f.flow(30*time.Second, nil)
+		f.checkRecovered()
+	})
 }
 
 func TestPartitionMovesAgainOnceItHasRecovered(t *testing.T) {

@@ -57,6 +57,7 @@ func newLoopPlan(seed uint64) loopPlan {
 		p.Outage, p.Retry, p.Blocks = logUniform(r, time.Second, 5*time.Minute), logUniform(r, 100*ms, 2*time.Second), oneIn(r, 3)
 		p.Workers = max(p.Workers, pick(r, 1, 3, 5))
 	}
+	p.DrainTimeout = pick(r, 0, logUniform(r, 10*ms, 5*time.Second))
 	return p
 }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/testutil"
@@ -140,7 +141,7 @@ func TestSinksGetTheirSharesBackAfterAnOutage(t *testing.T) {
 	}{
 		"just beyond StallTimeout": {outage: 32 * time.Second},
 		"during a trial":           {outage: 75 * time.Second},
-		"after a trial":            {outage: 100 * time.Second},
+		"after a trial":            {outage: 95 * time.Second},
 		"after a failed trial":     {outage: 75 * time.Second, blocks: true},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
@@ -203,22 +204,26 @@ func TestBadMessageHangsTwoSinksAtMost(t *testing.T) {
 	})
 }
 
-func TestHandoverDoesNotPassOnABadMessageDuringItsSecondAttempt(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		f, o := newSinkFleet(t, 1), marshal.ConsumerOptions{StallTimeout: 10 * time.Second}
-		f.aggregate("a", o, 10)
-		time.Sleep(time.Second)
-		f.aggregate("b", o, 3) // it commits some of the messages that were in the buffer of a
-		time.Sleep(5 * time.Second)
-		f.send(0, append(good(7), "bad")...)
-		time.Sleep(14 * time.Second)
-		assert.Equal(t, []string{"a", "b"}, f.hungWorkers())
+func TestRebalanceDoesNotPassOnABadMessageDuringItsSecondAttempt(t *testing.T) {
+	for bad := range int32(2) { // the assignment wants to move one of them
+		simulateSubtest(t, fmt.Sprint(bad), func(t *testing.T) {
+			f, o := newSinkFleet(t, 2), marshal.ConsumerOptions{StallTimeout: sinkTimeout}
+			f.aggregate("a", o, 10)
+			f.send(bad, append(good(7), "bad")...)
+			f.send(1-bad, "good")
+			time.Sleep(sinkTimeout + 5*time.Second)
+			b := f.aggregate("b", o, 3) // it commits some of the messages that were in the buffer of a
+			time.Sleep(10 * time.Second)
+			require.Equal(t, []string{"a", "b"}, f.hungWorkers())
+			before := b.State().Keys[bad]
+			require.Equal(t, "b", before.Client)
 
-		f.aggregate("c", o, 1)
-		f.run("drain -client b")
-		time.Sleep(20 * time.Second)
-		assert.Equal(t, []string{"a", "b"}, f.hungWorkers())
-	})
+			f.aggregate("c", o, 1)
+			time.Sleep(time.Minute)
+			assert.Equal(t, before.Epoch, b.State().Keys[bad].Epoch)
+			assert.Equal(t, []string{"a", "b"}, f.hungWorkers())
+		})
+	}
 }
 
 // Such workers never withdraw, so only their unfit marks keep the partitions from returning.

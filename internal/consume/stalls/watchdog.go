@@ -104,7 +104,7 @@ func (m *Monitor) CheckHang(facts func() HangFacts, now time.Duration) bool {
 		return false
 	}
 	f := facts()
-	w.certain = w.certain || !f.Channel || w.withdrawn && f.Waited >= trialPatience
+	w.certain = w.certain || !f.Channel || w.withdrawn && min(f.Waited, now-w.since) >= trialPatience
 	if w.withdraws(f, limit, now) == w.withdrawn {
 		return false
 	}

@@ -31,6 +31,17 @@ func (h *monitorHost) Report(key string, p *stalls.Partition, s stalls.Stall) {
 	(*Consumer)(h).reportProblem(key, h.options.CommitInterval, stallEvent(p, s))
 }
 
+func (h *monitorHost) Offsets() (sum int64) {
+	w := h.m.group.Log().World()
+	for _, topic := range h.topicSet.Names() {
+		for p := range w.Partitions(topic) {
+			progress, _ := w.Progress(topic, p)
+			sum += progress.Next
+		}
+	}
+	return sum
+}
+
 func stallEvent(p *stalls.Partition, s stalls.Stall) Event {
 	e := p.Owner.(monitorOwner).event(ClaimStalled, s.Text)
 	if e.Offset, e.Err = s.Offset, s.Err; s.Age > 0 {
@@ -229,7 +240,7 @@ func (m *Marshaler) handleStalls(now time.Duration) {
 func (c *Consumer) checkHang(now time.Duration) bool {
 	m, d := c.m, c.dispatcher
 	facts := func() stalls.HangFacts {
-		f := stalls.HangFacts{Others: m.member.OthersSubscribe(c.topicSet.Names()), Channel: d.pumping.Load(), Offsets: c.sumOfOffsets}
+		f := stalls.HangFacts{Others: m.member.OthersSubscribe(c.topicSet.Names()), Channel: d.pumping.Load()}
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		if f.Offered = len(d.channel) > 0; f.Offered {
@@ -247,18 +258,6 @@ func (c *Consumer) checkHang(now time.Duration) bool {
 		m.cluster.logger.Info(m.fields(), "marshal: accepting partitions of "+topics+" again")
 	}
 	return true
-}
-
-// sumOfOffsets adds up the group's committed offsets in the consumer's topics. The caller holds the group's lock.
-func (c *Consumer) sumOfOffsets() (sum int64) {
-	w := c.m.group.Log().World()
-	for _, topic := range c.topicSet.Names() {
-		for p := range w.Partitions(topic) {
-			progress, _ := w.Progress(topic, p)
-			sum += progress.Next
-		}
-	}
-	return sum
 }
 
 // reviewStall gathers the facts about a claim and reports a timeout. Called by the loop with the group's

@@ -141,8 +141,7 @@ func TestSinksGetTheirSharesBackAfterAnOutage(t *testing.T) {
 	}{
 		"just beyond StallTimeout": {outage: 32 * time.Second},
 		"during a trial":           {outage: 75 * time.Second},
-		"after a trial":            {outage: 95 * time.Second},
-		"after a failed trial":     {outage: 75 * time.Second, blocks: true},
+		"after a failed trial":     {outage: 57 * time.Second, blocks: true},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			f := newSinkFleet(t, 6)
@@ -189,8 +188,20 @@ func TestTrialsAreRareIfOnlyOneWorkerCannotReachTheStore(t *testing.T) {
 		f := newSinkFleet(t, 4)
 		f.startSinks(marshal.ConsumerOptions{StallTimeout: 10 * time.Second}, 1, "a", "b")
 		f.cutOff.Store("a", true)
-		f.flow(140*time.Second, nil)
-		assert.Equal(t, 1, f.workers["a"].logs.Count("info", "accepting partitions of t again"))
+		returns, owned := 0, true
+		for range 140 { // the other worker's own partitions stay idle, which must not look like an outage
+			if !owned && f.share("a") > 0 {
+				returns++
+			}
+			owned = f.share("a") > 0
+			for _, k := range f.workers["a"].State().Keys {
+				if k.Client == "a" {
+					f.write(k.Partition, "good", "good")
+				}
+			}
+			time.Sleep(time.Second)
+		}
+		assert.Contains(t, []int{1, 2}, returns, "at first it may get other partitions in place of those that it has given up")
 	})
 }
 

@@ -124,30 +124,6 @@ func (m *Monitor) Deciding(parts []*Partition, moves Moves, drainOver bool, now 
 	return found, f
 }
 
-// marks decides when a member clears its unfit marks, which keep the partitions that it has given up from
-// returning. If the application could commit nothing at all, those partitions were not the cause, and it must get
-// its share back as after a withdrawal. That is tried once, and again only after a commit.
-type marks struct {
-	gaveUpAt, clearedAt time.Duration // Mono, or 0
-}
-
-// GaveUp records that a claim is released as unfit.
-func (m *Monitor) GaveUp(now time.Duration) {
-	if now-m.conditions.committedAt > m.config.StallTimeout/2 {
-		m.marks.gaveUpAt = now
-	}
-}
-
-// ClearsMarks reports, once, that it is time to clear the unfit marks.
-func (m *Monitor) ClearsMarks(now time.Duration) bool {
-	k := &m.marks
-	if k.gaveUpAt == 0 || now-k.gaveUpAt < firstTrialAfter(m.config.StallTimeout) || m.conditions.committedAt < k.clearedAt {
-		return false
-	}
-	*k = marks{clearedAt: now}
-	return true
-}
-
 // Timeout describes the message of p that has timed out.
 func (m *Monitor) Timeout(p *Partition, outcome string, now time.Duration) Stall {
 	return m.stall(p, "%s: offset %d is still uncommitted after %v%s; %s",

@@ -26,7 +26,7 @@ type Config struct {
 	StrictOrdering bool
 }
 
-// Host receives a Monitor's findings.
+// Host receives a Monitor's findings, and tells it about the group.
 type Host interface {
 	// Stalled emits an event about p.
 	Stalled(p *Partition, s Stall)
@@ -36,6 +36,8 @@ type Host interface {
 	Clear(key string)
 	// Warn writes a log line.
 	Warn(text string)
+	// Offsets adds up the group's committed offsets in the consumer's topics. It is called with the group's lock held.
+	Offsets() int64
 }
 
 // Stall describes a partition that waits for the application.

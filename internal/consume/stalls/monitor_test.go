@@ -105,6 +105,7 @@ func (f *fakeHost) PausedLocally() bool                            { return fals
 func (f *fakeHost) Stalled(_ *Partition, s Stall)                  { f.stalls = append(f.stalls, s) }
 func (f *fakeHost) Report(_ string, _ *Partition, s Stall)         { f.stalls = append(f.stalls, s) }
 func (f *fakeHost) Warn(text string)                               { f.stalls = append(f.stalls, Stall{Text: text}) }
+func (f *fakeHost) Offsets() int64                                 { return 0 }
 func (f *fakeHost) Clear(string)                                   {}
 
 // rounds runs the monitor's checks once for each second between two times.

@@ -22,15 +22,15 @@ type watchdog struct {
 	observed  time.Duration // monotonic; when observe was last called
 	withdrawn bool          // guarded by the group's lock
 	certain   bool          // the silent application cannot be waiting on the channel
-	trial     trial         // the latest
+	trial     trial         // the latest, or the next while withdrawn
 }
 
 // trial is a subscription that was restored without a sign of life.
 type trial struct {
-	began      time.Duration // monotonic; 0 once it has ended
-	offsets    int64         // HangFacts.Offsets at that time
+	offsets    int64         // Host.Offsets when the partitions were given up
+	began      time.Duration // monotonic; 0 until it has begun
 	unanswered bool          // the application has shown no life since
-	cost       time.Duration // how long it held up partitions that other members could read
+	cost       time.Duration // how long the previous trial held messages up
 }
 
 // wait returns the time from a withdrawal to the next trial.
@@ -50,9 +50,6 @@ type HangFacts struct {
 	Channel bool          // the application reads ConsumeChannel
 	Offered bool          // a message waits in that channel, so no goroutine is receiving
 	Waited  time.Duration // for how long
-
-	// Offsets returns the sum of the group's committed offsets in those topics.
-	Offsets func() int64
 }
 
 // observe records whether the application has shown life since the last call, and has a message now.
@@ -83,14 +80,14 @@ func (w *watchdog) withdraws(f HangFacts, limit, now time.Duration) bool {
 	return w.expired(limit) && (!f.Channel || f.Offered)
 }
 
-// endTrial is called at a withdrawal. committedAt is when the application last advanced an offset. A trial
-// that was not followed by a commit has held the group up, unless nobody could commit, as in an outage.
-func (w *watchdog) endTrial(f HangFacts, committedAt, now time.Duration) {
-	t := w.trial
-	w.certain, w.trial = w.certain || t.unanswered, trial{}
-	if t.began > committedAt && f.Offsets() != t.offsets {
-		w.trial.cost = now - t.began
+// nextTrial is called when the consumer gives partitions up. The last trial has held messages up if the application
+// has not committed since, although other members have. In an outage nobody commits, and trials cost nothing.
+func (m *Monitor) nextTrial(last trial, now time.Duration) trial {
+	next := trial{offsets: m.host.Offsets()}
+	if last.began > m.conditions.committedAt && next.offsets != last.offsets {
+		next.cost = now - last.began
 	}
+	return next
 }
 
 // Withdrawn reports whether the consumer's subscription is withdrawn. The caller holds the group's lock.
@@ -110,10 +107,41 @@ func (m *Monitor) CheckHang(facts func() HangFacts, now time.Duration) bool {
 	}
 	w.withdrawn, w.since = !w.withdrawn, now
 	if w.withdrawn {
-		w.endTrial(f, m.conditions.committedAt, now)
+		w.certain, w.trial = w.certain || w.trial.unanswered, m.nextTrial(w.trial, now)
 		m.NoteHang(new(w.message)) // its claim may have ended before it timed out
 	} else if w.busy && f.Others {
-		w.trial = trial{began: now, offsets: f.Offsets(), unanswered: true}
+		w.trial.began, w.trial.unanswered = now, true
 	}
+	return true
+}
+
+// marks decides when a member clears its unfit marks, which keep the partitions that it has given up from
+// returning. If the application could commit nothing at all, those partitions were not the cause, and it must get
+// its share back as after a withdrawal. Clearing the marks is a trial too. After one that has held messages
+// up, the next needs a commit.
+type marks struct {
+	gaveUpAt time.Duration // Mono, or 0 if there are none to clear
+	trial    trial
+}
+
+// GaveUp records that a claim is released as unfit. The caller holds the group's lock.
+func (m *Monitor) GaveUp(now time.Duration) {
+	k := &m.marks
+	if now-m.conditions.committedAt <= m.config.StallTimeout/2 {
+		return
+	}
+	if k.gaveUpAt == 0 {
+		k.trial = m.nextTrial(k.trial, now)
+	}
+	k.gaveUpAt = now
+}
+
+// ClearsMarks reports, once, that it is time to clear the unfit marks. The caller holds the group's lock.
+func (m *Monitor) ClearsMarks(now time.Duration) bool {
+	k := &m.marks
+	if k.gaveUpAt == 0 || now-k.gaveUpAt < firstTrialAfter(m.config.StallTimeout) || k.trial.cost > 0 && m.conditions.committedAt < k.gaveUpAt {
+		return false
+	}
+	k.gaveUpAt, k.trial.began = 0, now
 	return true
 }

@@ -83,7 +83,7 @@ func TestCallThatTimesOutIsNotGreenBeforeItsRetry(t *testing.T) {
 			assert.NoError(t, c.Run(t.Context(), func(ctx context.Context, _ *marshal.Message) error {
 				<-ctx.Done()
 				return ctx.Err()
-			}, marshal.RunOptions{Concurrency: 4, Timeout: 8 * time.Second}))
+			}, marshal.RunOptions{Concurrency: 4, Timeout: 7500 * time.Millisecond})) // a sample falls into the gap
 		})
 		h := New(dialAdmin(t, broker), "billing")
 		time.Sleep(4 * time.Second)
@@ -108,7 +108,9 @@ func TestHealthyLoopStaysGreen(t *testing.T) {
 			broker := startBroker(t, 0)
 			startLoop(t, broker, "w1", c.body(t))
 			h := New(dialAdmin(t, broker), "billing")
-			time.Sleep(1500 * time.Millisecond) // for the claims
+			// The messages arrive between the worker's checks. A call of 2 s that begins and ends exactly at
+			// a check can count as 3 s.
+			time.Sleep(1500 * time.Millisecond)
 			for p := range int32(4) {
 				_, err := broker.Fill("pay", p, c.backlog, 10)
 				require.NoError(t, err)

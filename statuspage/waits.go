@@ -53,7 +53,8 @@ func (m *waitMemory) update(group string, partitions []partitionView) map[partit
 			waits[p.partitionID] = w
 		}
 	}
-	if delete(m.groups, group); len(waits) > 0 {
+	delete(m.groups, group)
+	if len(waits) > 0 {
 		m.groups[group] = waits
 	}
 	return waits

@@ -67,17 +67,10 @@ func affects(code string, p *partitionView, shares bool) bool {
 		return true
 	case lagUnknown:
 		return p.isUnmeasured()
-	case "behind": // no condition marks a backlog
-		return p.isLate() && (p.condition.Kind == "" || shares)
 	case "notice":
 		return false
 	case "dead_lettering":
 		return shares && (p.condition.Kind == marshal.ConditionDeadLettering || p.condition.Kind == "")
 	}
 	return shares && p.condition.Kind != marshal.ConditionDeadLettering
-}
-
-// isLate reports whether a partition that is being read may be as far behind as "behind" requires.
-func (p *partitionView) isLate() bool {
-	return p.Owner != "" && !p.Paused && p.Lag > 0 && (p.LagTime < 0 || p.LagTime > diagnose.Patience.Milliseconds())
 }

@@ -107,16 +107,6 @@ func TestProblemsMarkOnlyThePartitionsThatTheyAffect(t *testing.T) {
 			report(s, marshal.ConditionUnread, marshal.ConditionUnread)
 			s.Problems = []marshal.Problem{{Code: "unread", Severity: "info", Partition: -1}}
 		}},
-		"a backlog of several partitions": {marks: "behind,,behind", change: func(s *marshal.GroupState) {
-			s.Keys[0].LagTime, s.Keys[1].LagTime, s.Keys[2].LagTime = time.Minute, time.Second, -1
-			s.Problems = []marshal.Problem{{Code: "behind", Severity: "warning", Partition: -1}}
-		}},
-		"a backlog beside a limit and a pause": {marks: "behind,rate_limited,paused", holds: "paused", change: func(s *marshal.GroupState) {
-			s.Keys[0].LagTime, s.Keys[1].LagTime, s.Keys[2].LagTime = time.Minute, time.Minute, time.Minute
-			report(s, marshal.ConditionThrottled, marshal.ConditionThrottled)
-			s.Pauses = []marshal.PauseState{{Topic: "topic-0", Partition: 2}}
-			s.Problems = []marshal.Problem{{Code: "behind", Severity: "warning", Partition: -1}, own("rate_limited", "info", 1)}
-		}},
 		"an unknown end offset": {marks: ",lag_unknown,", change: func(s *marshal.GroupState) { s.Keys[1].End = -1 }},
 		"a paused topic": {marks: "paused,,paused", holds: "paused", change: func(s *marshal.GroupState) {
 			s.Pauses = []marshal.PauseState{{Topic: "topic-0", Partition: -1, Except: []int32{1}}}

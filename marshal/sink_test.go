@@ -331,3 +331,20 @@ func TestWhyPrintsOneBlockForABacklogOfManyPartitions(t *testing.T) {
 		assert.Regexp(t, `behind: t/3\n  lag is`, f.run("why -topic t -partition 3"))
 	})
 }
+
+func TestTimeInTheChannelDoesNotMakeASlowHandlerLookStalled(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newSinkFleet(t, 3)
+		for p := range f.partitions {
+			f.write(p, good(10)...)
+		}
+		w := f.start("a", marshal.ConsumerOptions{}, func(msg *marshal.Message) {
+			time.Sleep(2300 * time.Millisecond)
+			_ = msg.Commit() // this fails at the end of the test
+		})
+		for range 120 {
+			time.Sleep(500 * time.Millisecond)
+			require.NotContains(t, w.State().String(), "stalled")
+		}
+	})
+}

@@ -108,9 +108,7 @@ func TestHealthyLoopStaysGreen(t *testing.T) {
 			broker := startBroker(t, 0)
 			startLoop(t, broker, "w1", c.body(t))
 			h := New(dialAdmin(t, broker), "billing")
-			// The messages arrive between the worker's checks. A call of 2 s that begins and ends exactly at
-			// a check can count as 3 s.
-			time.Sleep(1500 * time.Millisecond)
+			time.Sleep(time.Second) // so calls begin and end exactly at the worker's checks, which is the worst case
 			for p := range int32(4) {
 				_, err := broker.Fill("pay", p, c.backlog, 10)
 				require.NoError(t, err)

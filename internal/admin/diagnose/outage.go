@@ -115,6 +115,9 @@ func (g *Group) outage(s sharing) Problem {
 	switch {
 	case !s.has(func(r *report) bool { return r.Successes != extension.SuccessesAgain || r.Kind == "blocked" }):
 		p.Severity, verdict, what = Warning, "a dependency was probably down, and some calls succeed again", fmt.Sprintf("%d messages have been unfinished", n)
+		if n == 1 {
+			what = "1 message has been unfinished"
+		}
 		p.Advice = "If the cause has been repaired, wait for those messages to be retried. Otherwise, the workers' logs have the errors."
 		if s.hasCause(extension.CauseUnavailable) { // its reason says that the worker is paused
 			reason = ""

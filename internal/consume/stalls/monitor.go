@@ -104,9 +104,10 @@ func (m *Monitor) checkOldest(p *Partition, now time.Duration) bool {
 	}
 	if d.Calls && n > 0 { // a running call is not waiting for an earlier message
 		p.at, p.from = d.Oldest, d.Since
-	} else if d.Oldest != p.at || n == 0 || p.from == 0 {
+	} else if d.Oldest != p.at || n == 0 || p.from == 0 || p.offered {
 		p.at, p.from = d.Oldest, now
 	}
+	p.offered = d.Held == 0 && d.InTransit > 0
 	since := max(d.Since, p.from)
 	switch {
 	case n == 0 || now-since < cmp.Or(limit, WarnAfter):

@@ -59,6 +59,7 @@ type Partition struct {
 
 	at           int64         // the oldest offset in flight as last seen
 	from         time.Duration // Mono when that offset was first seen
+	offered      bool          // it was only waiting in the channel, which does not count towards its age
 	stalledSince atomic.Int64  // Mono since when a timed-out message is the oldest in flight, or 0
 
 	quietUntil  time.Duration // Mono before which the warning is not repeated

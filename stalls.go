@@ -31,15 +31,22 @@ func (h *monitorHost) Report(key string, p *stalls.Partition, s stalls.Stall) {
 	(*Consumer)(h).reportProblem(key, h.options.CommitInterval, stallEvent(p, s))
 }
 
-func (h *monitorHost) Offsets() (sum int64) {
+func (h *monitorHost) Group() (g stalls.Group) {
 	w := h.m.group.Log().World()
 	for _, topic := range h.topicSet.Names() {
 		for p := range w.Partitions(topic) {
 			progress, _ := w.Progress(topic, p)
-			sum += progress.Next
+			g.Offsets += progress.Next
 		}
 	}
-	return sum
+	for in := range w.Instances() {
+		if in.ID != h.m.instance && w.HeldCount(in.ID) > 0 {
+			if g.OthersIdle = in.Load.Lag == 0; !g.OthersIdle {
+				break
+			}
+		}
+	}
+	return g
 }
 
 func stallEvent(p *stalls.Partition, s stalls.Stall) Event {
@@ -267,7 +274,7 @@ func (m *Marshaler) reviewStall(cl *claim, now time.Duration) stalls.ClaimFacts 
 	if cl.givenUp || cl.skipDrain || !cl.open.Load() && !draining { // it is leaving anyway
 		return stalls.ClaimFacts{}
 	}
-	p, f := watch.Deciding(monitored(cl.partitions()), m.movedAt, draining && now >= cl.drainDeadline, now)
+	p, f := watch.Deciding(monitored(cl.partitions()), m.movedAt, draining && now >= cl.drainDeadline)
 	if p == nil {
 		return f
 	}

@@ -136,11 +136,12 @@ func (f *sinkFleet) checkRecovered() {
 
 func TestSinksGetTheirSharesBackAfterAnOutage(t *testing.T) {
 	for name, c := range map[string]struct {
-		outage time.Duration
-		blocks bool
+		outage, again time.Duration // the store is back for 5 s between the two
+		blocks        bool
 	}{
 		"just beyond StallTimeout": {outage: 32 * time.Second},
 		"during a trial":           {outage: 75 * time.Second},
+		"twice":                    {outage: 35 * time.Second, again: 60 * time.Second},
 		"after a failed trial":     {outage: 57 * time.Second, blocks: true},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
@@ -150,6 +151,12 @@ func TestSinksGetTheirSharesBackAfterAnOutage(t *testing.T) {
 			f.flow(2*time.Second, nil)
 			f.down.Store(true)
 			f.flow(c.outage, nil)
+			if c.again > 0 {
+				f.down.Store(false)
+				f.flow(5*time.Second, nil)
+				f.down.Store(true)
+				f.flow(c.again, nil)
+			}
 			f.down.Store(false)
 			f.flow(sinkTimeout, nil)
 			f.checkRecovered()
@@ -260,7 +267,7 @@ func TestPartitionMovesAgainOnceItHasRecovered(t *testing.T) {
 	for name, c := range map[string]struct {
 		backlog int
 		later   time.Duration
-	}{"caught up": {2, 3 * time.Second}, "still in its backlog": {100, 30 * time.Second}} {
+	}{"caught up": {2, 3 * time.Second}, "still in its backlog": {100, 10 * time.Second}} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			f := newSinkFleet(t, 1)
 			var broken atomic.Bool
@@ -309,6 +316,24 @@ func TestWhyAndTheLogNameTheNewestOverdueMessageOfAPool(t *testing.T) {
 			assert.NotContains(t, f.run("why"), "newest overdue", "the others in that buffer are good")
 		})
 	}
+}
+
+func TestWhyNamesTheLastMessageOfOneReaderThatCommitsSomeAtOnce(t *testing.T) {
+	inEachReading(t, 1, func(t *testing.T, f *loopFleet) {
+		f.start("a", marshal.ConsumerOptions{}, func(msg *marshal.Message) {
+			switch string(msg.Value) {
+			case "bad":
+				f.hang("a")
+			case "irrelevant":
+				assert.NoError(t, msg.Commit())
+			}
+		})
+		f.send(0, "buffered", "irrelevant", "buffered")
+		time.Sleep(20 * time.Second)
+		f.send(0, "bad", "good")
+		time.Sleep(8 * time.Second)
+		assert.Contains(t, f.run("why"), "last took offset 3 of t/0")
+	})
 }
 
 func TestWhyPrintsOneBlockForABacklogOfManyPartitions(t *testing.T) {

@@ -63,7 +63,8 @@ func (m *Monitor) findOverdue(parts []*Partition, now time.Duration) lastOverdue
 	if oldest == nil || now-oldest.seen.Since < min(extension.MinStall, limit) {
 		return lastOverdue{}
 	}
-	if m.last.p != nil && (!m.isPassed(oldest, now) || m.skippedSince(m.last.at)) { // nothing shows that any reader goes on
+	stopped := !m.awaited && now-m.last.at >= min(extension.MinStall, limit/2)
+	if m.last.p != nil && (stopped || !m.isPassed(oldest, now) || m.skippedSince(m.last.at)) { // no reader seems to go on
 		return lastOverdue{}
 	}
 	last, several := lastOverdue{applies: true}, false

@@ -12,17 +12,23 @@ import (
 // A message that exceeds StallTimeout moves to another member once, in case the worker is at fault.
 // If it stalls there too it stays, because every further move could hang another worker.
 
-// Moves holds the offset at which each partition was last released as unfit.
-type Moves map[lease.Key]int64
+// Moves holds each partition's last release as unfit.
+type Moves map[lease.Key]Move
+
+// Move is a release as unfit.
+type Move struct {
+	Offset int64
+	At     time.Duration // Mono when it was read
+}
 
 // Marked records a release as unfit. Its offsets are in the events just before the mark.
-func (m Moves) Marked(mark *lease.Event, before []lease.Event) {
+func (m Moves) Marked(mark *lease.Event, before []lease.Event, now time.Duration) {
 	for _, e := range slices.Backward(before) {
 		if e.Offset != mark.Offset || e.Kind == lease.Marked {
 			return
 		}
 		if e.Kind == lease.Progressed {
-			m[e.Key] = e.Next
+			m[e.Key] = Move{e.Next, now}
 		}
 	}
 }
@@ -30,8 +36,8 @@ func (m Moves) Marked(mark *lease.Event, before []lease.Event) {
 // Skipped records that a skip has moved a partition's offset. That is no progress: the skipped message may
 // only have been waiting in a buffer for the one that hangs.
 func (m Moves) Skipped(k lease.Key, from, to int64) {
-	if at, moved := m[k]; moved && at == from {
-		m[k] = to
+	if move, moved := m[k]; moved && move.Offset == from {
+		m[k] = Move{to, move.At}
 	}
 }
 
@@ -58,43 +64,32 @@ func (f ClaimFacts) Pins() bool {
 }
 
 // secondAttempt follows a partition that another member has given up. That member may have held good messages
-// in a buffer, so the one that hung it can lie beyond the committed offset. The attempt therefore covers all
-// messages that the partition had when it came here.
+// in a buffer, so the one that hung it can lie beyond the committed offset. But it was in the partition at the move,
+// and within what that member could read in one StallTimeout.
 type secondAttempt struct {
-	begun      bool
-	end        int64         // the partition's end offset as first seen, or 0
-	advancedAt time.Duration // Mono when its committed offset had first advanced, or 0
-	undrained  bool          // a drain has waited in vain for the offset that follows
-	offset     int64
+	begun     bool
+	end       int64 // the partition's end offset as first seen, or 0
+	undrained bool  // a drain has waited in vain for the offset that follows
+	offset    int64
 }
 
-// recoveryTimeouts ends a second attempt in a long backlog. The other member got no further than it could in one
-// StallTimeout. This one may be slower, because it has taken over other partitions too.
-const recoveryTimeouts = 4
-
-// isSecondAttempt reports whether the oldest message in flight may already have hung another member, which gave
-// the partition up at the offset movedAt.
-func (m *Monitor) isSecondAttempt(p *Partition, movedAt int64, timedOut bool, now time.Duration) bool {
+// isSecondAttempt reports whether the oldest message in flight may already have hung the member that made the move.
+func (m *Monitor) isSecondAttempt(p *Partition, move Move, timedOut bool) bool {
 	a, status := &p.second, p.Buffer.Status()
-	unchanged := status.Position == movedAt
-	a.begun = a.begun || unchanged || p.Start == movedAt
-	if !a.begun {
-		return false
+	unchanged := status.Position == move.Offset
+	if a.begun = a.begun || unchanged || p.Start == move.Offset; a.begun {
+		a.end = cmp.Or(a.end, max(status.End, 0))
 	}
-	a.end = cmp.Or(a.end, max(status.End, 0))
-	if !unchanged {
-		a.advancedAt = cmp.Or(a.advancedAt, now)
-		if status.Position >= a.end {
-			return false
-		}
+	if !unchanged && status.Position >= a.end {
+		return false
 	}
 	switch d := p.Owner.Deliveries(); {
 	case d.Held == 0:
 		return false
 	case unchanged:
-		return timedOut || d.Oldest == movedAt
-	default:
-		return d.Oldest < a.end && d.Since-a.advancedAt < recoveryTimeouts*m.config.StallTimeout
+		return timedOut || d.Oldest == move.Offset
+	default: // Run has no buffer
+		return !d.Calls && d.Since-move.At < m.config.StallTimeout
 	}
 }
 
@@ -108,11 +103,11 @@ func (p *Partition) outlastedDrain(drainOver bool) bool {
 // Deciding returns the partition of a claim that decides what happens to it, or nil if none is stalled
 // or on its second attempt. It sets TimedOut, Moved and Undrained. drainOver says that the claim's drain
 // has run out of time.
-func (m *Monitor) Deciding(parts []*Partition, moves Moves, drainOver bool, now time.Duration) (found *Partition, f ClaimFacts) {
+func (m *Monitor) Deciding(parts []*Partition, moves Moves, drainOver bool) (found *Partition, f ClaimFacts) {
 	for _, p := range parts {
 		timedOut := p.stalledSince.Load() > 0 && p.at == p.Owner.Deliveries().Oldest
-		at, moved := moves[p.Key]
-		moved = moved && m.isSecondAttempt(p, at, timedOut, now)
+		move, moved := moves[p.Key]
+		moved = moved && m.isSecondAttempt(p, move, timedOut)
 		if moved && timedOut {
 			return p, ClaimFacts{TimedOut: true, Moved: true}
 		}

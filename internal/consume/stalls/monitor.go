@@ -36,8 +36,8 @@ type Host interface {
 	Clear(key string)
 	// Warn writes a log line.
 	Warn(text string)
-	// Offsets adds up the group's committed offsets in the consumer's topics. It is called with the group's lock held.
-	Offsets() int64
+	// Group is called with the group's lock held.
+	Group() Group
 }
 
 // Stall describes a partition that waits for the application.

@@ -105,7 +105,7 @@ func (f *fakeHost) PausedLocally() bool                            { return fals
 func (f *fakeHost) Stalled(_ *Partition, s Stall)                  { f.stalls = append(f.stalls, s) }
 func (f *fakeHost) Report(_ string, _ *Partition, s Stall)         { f.stalls = append(f.stalls, s) }
 func (f *fakeHost) Warn(text string)                               { f.stalls = append(f.stalls, Stall{Text: text}) }
-func (f *fakeHost) Offsets() int64                                 { return 0 }
+func (f *fakeHost) Group() Group                                   { return Group{} }
 func (f *fakeHost) Clear(string)                                   {}
 
 // rounds runs the monitor's checks once for each second between two times.
@@ -122,7 +122,7 @@ func TestAnUncommittedMessageTimesOutUnlessThePartitionIsPaused(t *testing.T) {
 	f.rounds(time.Second, 5*time.Second)
 	assert.Zero(t, f.parts[0].StalledFor(5*time.Second))
 	f.rounds(6*time.Second, 6*time.Second)
-	_, facts := f.Deciding(f.parts, Moves{f.parts[0].Key: 7}, false, 6*time.Second)
+	_, facts := f.Deciding(f.parts, Moves{f.parts[0].Key: {Offset: 7}}, false)
 	assert.Equal(t, ClaimFacts{TimedOut: true, Moved: true}, facts)
 
 	f.NoteHang(f.HangOf(f.parts[0], 6*time.Second))

@@ -9,8 +9,8 @@ const (
 	minTrialInterval = 30 * time.Second
 	// trialPatience is how long that message may wait in the channel.
 	trialPatience = time.Second
-	// trialCostFactor is how many times longer the next wait is than a trial that held the others up.
-	trialCostFactor = 15
+	// cheapTrial is the longest trial that is repeated at that interval although it has held messages up.
+	cheapTrial = 3 * time.Second
 )
 
 // watchdog decides when a consumer withdraws its subscription because the application hangs: it was
@@ -27,18 +27,22 @@ type watchdog struct {
 
 // trial is a subscription that was restored without a sign of life.
 type trial struct {
-	offsets    int64         // Host.Offsets when the partitions were given up
 	began      time.Duration // monotonic; 0 until it has begun
+	givenUp    int64         // Group.Offsets when the partitions were given up
+	offsets    int64         // and when it began
 	unanswered bool          // the application has shown no life since
 	cost       time.Duration // how long the previous trial held messages up
 }
 
 // wait returns the time from a withdrawal to the next trial.
 func (t trial) wait(limit time.Duration) time.Duration {
-	if t.cost == 0 {
+	switch {
+	case t.cost == 0:
 		return firstTrialAfter(limit)
+	case t.cost <= cheapTrial:
+		return max(limit, minTrialInterval)
 	}
-	return max(limit, minTrialInterval, min(trialCostFactor*t.cost, 10*limit))
+	return max(10*limit, minTrialInterval)
 }
 
 // firstTrialAfter leaves a fifth of the interval for the handovers.
@@ -50,6 +54,12 @@ type HangFacts struct {
 	Channel bool          // the application reads ConsumeChannel
 	Offered bool          // a message waits in that channel, so no goroutine is receiving
 	Waited  time.Duration // for how long
+}
+
+// Group tells whether a consumer's group gets its work done.
+type Group struct {
+	Offsets    int64 // the sum of the committed offsets of the consumer's topics
+	OthersIdle bool  // other members own partitions, and have no lag
 }
 
 // observe records whether the application has shown life since the last call, and has a message now.
@@ -81,10 +91,12 @@ func (w *watchdog) withdraws(f HangFacts, limit, now time.Duration) bool {
 }
 
 // nextTrial is called when the consumer gives partitions up. The last trial has held messages up if the application
-// has not committed since, although other members have. In an outage nobody commits, and trials cost nothing.
+// has not committed since, although the other members can. They show that by committing during the trial or, if
+// they have nothing to do, before it. In an outage nobody commits, and trials cost nothing.
 func (m *Monitor) nextTrial(last trial, now time.Duration) trial {
-	next := trial{offsets: m.host.Offsets()}
-	if last.began > m.conditions.committedAt && next.offsets != last.offsets {
+	g := m.host.Group()
+	next, othersCommit := trial{givenUp: g.Offsets}, g.Offsets != last.offsets || g.OthersIdle && g.Offsets != last.givenUp
+	if last.began > m.conditions.committedAt && othersCommit {
 		next.cost = now - last.began
 	}
 	return next
@@ -110,7 +122,7 @@ func (m *Monitor) CheckHang(facts func() HangFacts, now time.Duration) bool {
 		w.certain, w.trial = w.certain || w.trial.unanswered, m.nextTrial(w.trial, now)
 		m.NoteHang(new(w.message)) // its claim may have ended before it timed out
 	} else if w.busy && f.Others {
-		w.trial.began, w.trial.unanswered = now, true
+		w.trial.began, w.trial.offsets, w.trial.unanswered = now, m.host.Group().Offsets, true
 	}
 	return true
 }
@@ -142,6 +154,6 @@ func (m *Monitor) ClearsMarks(now time.Duration) bool {
 	if k.gaveUpAt == 0 || now-k.gaveUpAt < firstTrialAfter(m.config.StallTimeout) || k.trial.cost > 0 && m.conditions.committedAt < k.gaveUpAt {
 		return false
 	}
-	k.gaveUpAt, k.trial.began = 0, now
+	k.gaveUpAt, k.trial.began, k.trial.offsets = 0, now, m.host.Group().Offsets
 	return true
 }

@@ -46,6 +46,7 @@ type dispatcher struct {
 	wallSeen    atomic.Int64  // Mono when the wall clock last showed a valid lease
 
 	delivery delivery
+	batched  bool // the application has taken a batch
 	polled   bool // the application has read from it
 	replaced bool // delivery is no longer the dispatcher's own, so the application cannot read
 	reserved bool // replaced is set in advance, because only Run may read
@@ -255,6 +256,7 @@ func (d *dispatcher) nextBatch() []Message {
 			}
 			p.ages.Note(ms[0].Offset, ms[len(ms)-1].Offset, now.Mono, d.delivered)
 			d.delivered++
+			d.batched = true
 			d.took(&ms[0], &ms[len(ms)-1])
 			return ms
 		}

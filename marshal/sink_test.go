@@ -18,7 +18,7 @@ import (
 )
 
 // sinkFleet runs workers whose readers of ConsumeChannel each flush a buffer every 20 messages or 200 ms.
-// The message "bad" hangs its reader.
+// The message "bad" hangs its reader, and "irrelevant" is committed at once.
 type sinkFleet struct {
 	*loopFleet
 	partitions int32
@@ -59,8 +59,12 @@ func (f *sinkFleet) sink(ctx context.Context, client string, messages <-chan *ma
 			if !open {
 				return
 			}
-			if string(msg.Value) == "bad" {
+			switch string(msg.Value) {
+			case "bad":
 				f.hang(client)
+			case "irrelevant":
+				_ = msg.Commit() // this fails if the partition has just moved
+				continue
 			}
 			if buffer = append(buffer, msg); len(buffer) == 1 {
 				due = time.After(200 * time.Millisecond)
@@ -191,25 +195,25 @@ func TestTrialsOfAHungWorkerAreShort(t *testing.T) {
 
 // Such a worker takes messages in each trial, and holds them for a whole StallTimeout.
 func TestTrialsAreRareIfOnlyOneWorkerCannotReachTheStore(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		f := newSinkFleet(t, 4)
-		f.startSinks(marshal.ConsumerOptions{StallTimeout: 10 * time.Second}, 1, "a", "b")
-		f.cutOff.Store("a", true)
-		returns, owned := 0, true
-		for range 140 { // the other worker's own partitions stay idle, which must not look like an outage
-			if !owned && f.share("a") > 0 {
-				returns++
-			}
-			owned = f.share("a") > 0
-			for _, k := range f.workers["a"].State().Keys {
-				if k.Client == "a" {
-					f.write(k.Partition, "good", "good")
+	for name, values := range map[string][]string{"all need the store": good(2), "some are committed at once": {"irrelevant", "irrelevant", "good"}} {
+		for _, quiet := range []bool{false, true} { // idle partitions of the other worker must not look like an outage
+			simulateSubtest(t, fmt.Sprint(name, ", quiet ", quiet), func(t *testing.T) {
+				f := newSinkFleet(t, 4)
+				f.startSinks(marshal.ConsumerOptions{StallTimeout: 10 * time.Second}, 1, "a", "b")
+				f.cutOff.Store("a", true)
+				for range 130 {
+					for _, k := range f.workers["a"].State().Keys {
+						if k.Client == "a" || !quiet {
+							f.write(k.Partition, values...)
+						}
+					}
+					time.Sleep(time.Second)
 				}
-			}
-			time.Sleep(time.Second)
+				// It has none if it has given up every partition without withdrawing.
+				assert.LessOrEqual(t, f.workers["a"].logs.Count("info", "accepting partitions of t again"), 1, "trials")
+			})
 		}
-		assert.Contains(t, []int{1, 2}, returns, "at first it may get other partitions in place of those that it has given up")
-	})
+	}
 }
 
 func TestBadMessageHangsTwoSinksAtMost(t *testing.T) {
@@ -248,16 +252,16 @@ func TestRebalanceDoesNotPassOnABadMessageDuringItsSecondAttempt(t *testing.T) {
 func TestWorkersThatKeepReadingGetTheirSharesBackAfterAnOutage(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newSinkFleet(t, 4)
-		for _, client := range []string{"a", "b"} {
-			f.workers[client] = f.start(client, timeOutSoon, func(msg *marshal.Message) {
+		for i, client := range []string{"a", "b"} { // only a gives its partitions up
+			f.workers[client] = f.start(client, marshal.ConsumerOptions{StallTimeout: time.Duration(1-i) * 5 * time.Second}, func(msg *marshal.Message) {
 				go f.flush(t.Context(), client, []*marshal.Message{msg})
 			})
 		}
 		time.Sleep(5 * time.Second)
-		f.cutOff.Store("a", true)
+		f.down.Store(true)
 		f.flow(20*time.Second, nil)
 		assert.Zero(t, f.share("a"))
-		f.cutOff.Clear()
+		f.down.Store(false)
 		f.flow(30*time.Second, nil)
 		f.checkRecovered()
 	})
@@ -334,6 +338,45 @@ func TestWhyNamesTheLastMessageOfOneReaderThatCommitsSomeAtOnce(t *testing.T) {
 		time.Sleep(8 * time.Second)
 		assert.Contains(t, f.run("why"), "last took offset 3 of t/0")
 	})
+}
+
+func TestWhyKeepsNamingTheOldestMessageOfAQueueOrABatch(t *testing.T) {
+	for name, read := range map[string]reading{
+		"a queue": func(ctx context.Context, c *marshal.Consumer, handle func(*marshal.Message)) {
+			queues := []chan *marshal.Message{make(chan *marshal.Message, 1000), make(chan *marshal.Message, 1000)}
+			var handlers sync.WaitGroup
+			defer handlers.Wait()
+			for _, queue := range queues {
+				defer close(queue)
+				handlers.Go(func() {
+					for msg := range queue {
+						handle(msg)
+					}
+				})
+			}
+			readings["channel"](ctx, c, func(msg *marshal.Message) { queues[msg.Partition] <- msg })
+		},
+		"a pool of batches": func(ctx context.Context, c *marshal.Consumer, handle func(*marshal.Message)) {
+			var other sync.WaitGroup
+			defer other.Wait()
+			other.Go(func() { readings["Batches"](ctx, c, handle) })
+			readings["Batches"](ctx, c, handle)
+		},
+	} {
+		simulateSubtest(t, name, func(t *testing.T) {
+			f := newSinkFleet(t, 2)
+			f.read = read
+			f.start("a", timeOutSoon, func(msg *marshal.Message) {
+				if string(msg.Value) == "bad" {
+					f.hang("a")
+				}
+				_ = msg.Commit() // this fails at the end of the test
+			})
+			f.write(1, "good", "bad", "good", "good")
+			f.flow(20*time.Second, nil)
+			assert.Contains(t, f.run("why"), "marshal peek -topic t -partition 1 -offset 1 ")
+		})
+	}
 }
 
 func TestWhyPrintsOneBlockForABacklogOfManyPartitions(t *testing.T) {

@@ -49,7 +49,7 @@ func (m *waitMemory) update(group string, partitions []partitionView) map[partit
 		if isWait(p.condition.Kind) {
 			w, known = wait{p.condition, p.Next}, true
 		}
-		if known && w.next <= p.Next && p.Next <= w.Offset {
+		if known && p.Lag != 0 && w.next <= p.Next && p.Next <= w.Offset {
 			waits[p.partitionID] = w
 		}
 	}

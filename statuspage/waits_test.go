@@ -167,3 +167,11 @@ func TestWaitIsRememberedOnlyWhileItsMessageIsUncommitted(t *testing.T) {
 		assert.Equal(t, c.marks, strings.Join(marksOf(newStateView(&s, &trend{}, waits)), ","), name)
 	}
 }
+
+// A re-created topic starts again at the offset that was waiting.
+func TestWaitIsForgottenOnceItsPartitionHasNoLag(t *testing.T) {
+	m := newWaitMemory()
+	require.Len(t, m.update("g", []partitionView{{Lag: 1, condition: marshal.Condition{Kind: marshal.ConditionStalled}}}), 1)
+	require.Len(t, m.update("g", []partitionView{{Lag: -1}}), 1)
+	assert.Empty(t, m.update("g", []partitionView{{}}))
+}

@@ -57,10 +57,11 @@ type lastOverdue struct {
 }
 
 // findOverdue returns the lastOverdue of this round. A reader fills its buffer over some time, so a message
-// counts as overdue at half the age of the oldest.
+// counts as overdue at half the age of the oldest. The last one must be well beyond that. Otherwise messages are
+// still piling up, as in a healthy buffer or in a queue behind the oldest.
 func (m *Monitor) findOverdue(parts []*Partition, now time.Duration) lastOverdue {
 	oldest, limit := oldestOf(parts), cmp.Or(m.config.StallTimeout, extension.MaxStall)
-	if oldest == nil || now-oldest.seen.Since < min(extension.MinStall, limit) {
+	if oldest == nil || oldest.seen.Batch || now-oldest.seen.Since < min(extension.MinStall, limit) {
 		return lastOverdue{}
 	}
 	stopped := !m.awaited && now-m.last.at >= min(extension.MinStall, limit/2)
@@ -68,7 +69,8 @@ func (m *Monitor) findOverdue(parts []*Partition, now time.Duration) lastOverdue
 		return lastOverdue{}
 	}
 	last, several := lastOverdue{applies: true}, false
-	by := now - min((now-oldest.seen.Since)/2, limit)
+	age := min((now-oldest.seen.Since)/2, limit)
+	by := now - age
 	for _, p := range parts {
 		if p.seen.Held == 0 || p.seen.Since > by {
 			continue
@@ -80,7 +82,7 @@ func (m *Monitor) findOverdue(parts []*Partition, now time.Duration) lastOverdue
 			}
 		}
 	}
-	if !several || m.skippedSince(oldest.seen.Since) { // after a skip, the last one is the good message before it
+	if !several || now-last.At < age+age/2 || m.skippedSince(oldest.seen.Since) { // after a skip, the last one is a good one
 		last.p = nil
 	}
 	return last

@@ -55,6 +55,7 @@ type Monitor struct {
 	config     Config
 	host       Host
 	watchdog   watchdog
+	stop       stop
 	marks      marks
 	remindAt   time.Duration // Mono of the next warning that nothing is read
 	conditions conditionWatch

@@ -36,7 +36,7 @@ type Deliveries struct {
 	Oldest    int64         // the offset that has been held longest
 	Since     time.Duration // Mono when it was delivered
 	Calls     bool          // each held message is a running call of Run
-	Batch     bool          // the call of Oldest has other messages too
+	Batch     bool          // the call of Oldest has other messages too, or the application reads batches
 	Timeout   time.Duration // RunOptions.Timeout
 
 	// These are zero under Run.

@@ -29,7 +29,6 @@ type watchdog struct {
 type trial struct {
 	began      time.Duration // monotonic; 0 until it has begun
 	givenUp    int64         // Group.Offsets when the partitions were given up
-	offsets    int64         // and when it began
 	unanswered bool          // the application has shown no life since
 	cost       time.Duration // how long the previous trial held messages up
 }
@@ -54,12 +53,6 @@ type HangFacts struct {
 	Channel bool          // the application reads ConsumeChannel
 	Offered bool          // a message waits in that channel, so no goroutine is receiving
 	Waited  time.Duration // for how long
-}
-
-// Group tells whether a consumer's group gets its work done.
-type Group struct {
-	Offsets    int64 // the sum of the committed offsets of the consumer's topics
-	OthersIdle bool  // other members own partitions, and have no lag
 }
 
 // observe records whether the application has shown life since the last call, and has a message now.
@@ -90,13 +83,14 @@ func (w *watchdog) withdraws(f HangFacts, limit, now time.Duration) bool {
 	return w.expired(limit) && (!f.Channel || f.Offered)
 }
 
-// nextTrial is called when the consumer gives partitions up. The last trial has held messages up if the application
-// has not committed since, although the other members can. They show that by committing during the trial or, if
-// they have nothing to do, before it. In an outage nobody commits, and trials cost nothing.
+// nextTrial is called at a withdrawal. The last trial has held messages up unless the application then kept
+// committing for StallTimeout; an early commit proves little, because some messages may not need the store.
+// In an outage, trials cost nothing.
 func (m *Monitor) nextTrial(last trial, now time.Duration) trial {
 	g := m.host.Group()
-	next, othersCommit := trial{givenUp: g.Offsets}, g.Offsets != last.offsets || g.OthersIdle && g.Offsets != last.givenUp
-	if last.began > m.conditions.committedAt && othersCommit {
+	next := trial{givenUp: g.Offsets}
+	failed := last.began > 0 && m.conditions.committedAt < last.began+m.config.StallTimeout
+	if failed && (g.Offsets != m.stop.offsets || g.OthersIdle && g.Offsets != last.givenUp) {
 		next.cost = now - last.began
 	}
 	return next
@@ -109,6 +103,7 @@ func (m *Monitor) Withdrawn() bool { return m.watchdog.withdrawn }
 // only if it needs them. The caller holds the group's lock.
 func (m *Monitor) CheckHang(facts func() HangFacts, now time.Duration) bool {
 	w, limit := &m.watchdog, m.config.StallTimeout
+	m.noteStop(now)
 	if suspect := w.expired(limit) || w.trial.unanswered; !w.withdrawn && !(suspect && m.doubts.Load()&doubtQuiet != 0) {
 		return false
 	}
@@ -122,38 +117,8 @@ func (m *Monitor) CheckHang(facts func() HangFacts, now time.Duration) bool {
 		w.certain, w.trial = w.certain || w.trial.unanswered, m.nextTrial(w.trial, now)
 		m.NoteHang(new(w.message)) // its claim may have ended before it timed out
 	} else if w.busy && f.Others {
-		w.trial.began, w.trial.offsets, w.trial.unanswered = now, m.host.Group().Offsets, true
+		w.trial.began, w.trial.unanswered = now, true
+		m.stop.offsets = m.host.Group().Offsets
 	}
-	return true
-}
-
-// marks decides when a member clears its unfit marks, which keep the partitions that it has given up from
-// returning. If the application could commit nothing at all, those partitions were not the cause, and it must get
-// its share back as after a withdrawal. Clearing the marks is a trial too. After one that has held messages
-// up, the next needs a commit.
-type marks struct {
-	gaveUpAt time.Duration // Mono, or 0 if there are none to clear
-	trial    trial
-}
-
-// GaveUp records that a claim is released as unfit. The caller holds the group's lock.
-func (m *Monitor) GaveUp(now time.Duration) {
-	k := &m.marks
-	if now-m.conditions.committedAt <= m.config.StallTimeout/2 {
-		return
-	}
-	if k.gaveUpAt == 0 {
-		k.trial = m.nextTrial(k.trial, now)
-	}
-	k.gaveUpAt = now
-}
-
-// ClearsMarks reports, once, that it is time to clear the unfit marks. The caller holds the group's lock.
-func (m *Monitor) ClearsMarks(now time.Duration) bool {
-	k := &m.marks
-	if k.gaveUpAt == 0 || now-k.gaveUpAt < firstTrialAfter(m.config.StallTimeout) || k.trial.cost > 0 && m.conditions.committedAt < k.gaveUpAt {
-		return false
-	}
-	k.gaveUpAt, k.trial.began, k.trial.offsets = 0, now, m.host.Group().Offsets
 	return true
 }

@@ -21,6 +21,7 @@ var calls = map[string]func(m *Member, now Now) Output{
 	"Flush":              func(m *Member, now Now) Output { return m.Flush(now) },
 	"Want":               func(m *Member, now Now) Output { return m.Want(want(partitionsOfT(2)), now) },
 	"Drained":            func(m *Member, now Now) Output { return m.Drained(part(9), 1, lease.TopicID{}, nil, now) },
+	"ClearMarks":         func(m *Member, now Now) Output { return m.ClearMarks(now) },
 	"ReleaseStalled":     func(m *Member, now Now) Output { return m.ReleaseStalled(part(9), 1, now) },
 	"ReleaseUnfit":       func(m *Member, now Now) Output { return m.ReleaseUnfit(part(9), 1, now) },
 	"Seek":               func(m *Member, now Now) Output { return m.Seek(part(9), lease.TopicID{}, 1, 1, now) },

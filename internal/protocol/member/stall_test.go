@@ -81,3 +81,18 @@ func TestStalledPartitionCancelsItsHandoverAtOnce(t *testing.T) {
 	p.want(w)
 	assert.True(t, p.delivers(part(0)) && p.delivers(part(1)))
 }
+
+func TestClearMarksLetsAPartitionThatWasGivenUpReturn(t *testing.T) {
+	s := newScript(t)
+	p, q := s.process("p", Config{}, want(partitionsOfT(2))), s.process("q", Config{}, want(partitionsOfT(2)))
+	s.pass(10 * time.Second)
+	k := p.m.Running()[0]
+	p.do(p.m.ReleaseStalled(k, p.keys[k].Epoch, p.clock(false)))
+	s.pass(10 * time.Second)
+	require.Equal(t, 2, q.numRunning())
+
+	p.do(p.m.ClearMarks(p.clock(false)))
+	s.pass(10 * time.Second)
+	assert.False(t, p.log.World().HasMarks())
+	assert.Equal(t, 1, p.numRunning())
+}

@@ -248,6 +248,9 @@ func (c *Consumer) checkHang(now time.Duration) bool {
 	m, d := c.m, c.dispatcher
 	facts := func() stalls.HangFacts {
 		f := stalls.HangFacts{Others: m.member.OthersSubscribe(c.topicSet.Names()), Channel: d.pumping.Load()}
+		for cl := range c.claims {
+			f.Draining = f.Draining || cl.draining.Load()
+		}
 		d.mu.Lock()
 		defer d.mu.Unlock()
 		if f.Offered = len(d.channel) > 0; f.Offered {

@@ -168,29 +168,38 @@ func TestSinksGetTheirSharesBackAfterAnOutage(t *testing.T) {
 	}
 }
 
-func TestTrialsOfAHungWorkerAreShort(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		f := newSinkFleet(t, 4)
-		f.blocks = true
-		f.startSinks(marshal.ConsumerOptions{StallTimeout: sinkTimeout}, 1, "a", "b")
-		f.cutOff.Store("a", true)
-		f.flow(sinkTimeout+10*time.Second, nil)
-		assert.Contains(t, f.run("why"), "a may hang: offset")
+func TestTrialsOfAHungWorkerHoldLittleUp(t *testing.T) {
+	waitsForTheLoop := &marshal.ClaimHooks{OnRevoked: func(ctx context.Context, _ *marshal.Claim) error {
+		<-ctx.Done()
+		return nil
+	}}
+	for name, hooks := range map[string]*marshal.ClaimHooks{"no hooks": nil, "OnRevoked hangs too": waitsForTheLoop} {
+		simulateSubtest(t, name, func(t *testing.T) {
+			f := newSinkFleet(t, 4)
+			f.blocks = true
+			f.startSinks(marshal.ConsumerOptions{StallTimeout: sinkTimeout, Hooks: hooks, DrainTimeout: 5 * time.Second}, 1, "a")
+			f.startSinks(marshal.ConsumerOptions{StallTimeout: sinkTimeout}, 1, "b")
+			f.cutOff.Store("a", true)
+			f.flow(sinkTimeout+15*time.Second, nil)
+			assert.Contains(t, f.run("why"), "a may hang: offset")
 
-		var held time.Duration
-		f.flow(3*time.Minute, func() {
-			if f.share("a") > 0 {
-				held += time.Second / 4
+			var held time.Duration
+			f.flow(3*time.Minute, func() {
+				if f.share("a") > 0 {
+					held += time.Second / 4
+				}
+			})
+			assert.Positive(t, held)
+			assert.Less(t, held, 3*time.Minute/19, "that is one StallTimeout in the rest of ten minutes")
+			assert.Contains(t, f.run("why"), "a hangs: offset")
+
+			if hooks == nil {
+				f.cutOff.Clear()
+				f.flow(35*time.Second, nil)
+				f.checkRecovered()
 			}
 		})
-		assert.Positive(t, held)
-		assert.Less(t, held, 3*time.Minute/19, "that is one StallTimeout in the rest of ten minutes")
-		assert.Contains(t, f.run("why"), "a hangs: offset")
-
-		f.cutOff.Clear()
-		f.flow(35*time.Second, nil)
-		f.checkRecovered()
-	})
+	}
 }
 
 // Such a worker takes messages in each trial, and holds them for a whole StallTimeout.
@@ -217,13 +226,15 @@ func TestTrialsAreRareIfOnlyOneWorkerCannotReachTheStore(t *testing.T) {
 }
 
 func TestBadMessageHangsTwoSinksAtMost(t *testing.T) {
-	simulate(t, func(t *testing.T) {
-		f := newSinkFleet(t, 1)
-		f.startSinks(timeOutSoon, 4, "a", "b", "c", "d", "e")
-		f.write(0, slices.Concat(good(77), []string{"bad"}, good(100))...)
-		f.flow(40*time.Second, nil)
-		assert.Len(t, f.hungWorkers(), 2)
-	})
+	for _, bad := range []int{54, 78, 638} {
+		simulateSubtest(t, fmt.Sprint(bad), func(t *testing.T) {
+			f := newSinkFleet(t, 1)
+			f.startSinks(timeOutSoon, 4, "a", "b", "c", "d", "e")
+			f.write(0, slices.Concat(good(bad), []string{"bad"}, good(100))...)
+			f.flow(40*time.Second, nil)
+			assert.Len(t, f.hungWorkers(), 2)
+		})
+	}
 }
 
 func TestRebalanceDoesNotPassOnABadMessageDuringItsSecondAttempt(t *testing.T) {
@@ -269,19 +280,28 @@ func TestWorkersThatKeepReadingGetTheirSharesBackAfterAnOutage(t *testing.T) {
 
 func TestPartitionMovesAgainOnceItHasRecovered(t *testing.T) {
 	for name, c := range map[string]struct {
-		backlog int
-		later   time.Duration
-	}{"caught up": {2, 3 * time.Second}, "still in its backlog": {100, 10 * time.Second}} {
+		backlog, buffer int
+		later           time.Duration
+	}{
+		"caught up":                       {2, 2, 3 * time.Second},
+		"still in its backlog":            {100, 2, 10 * time.Second},
+		"at once, if nothing is buffered": {100, 1, time.Second},
+	} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			f := newSinkFleet(t, 1)
 			var broken atomic.Bool
 			for _, client := range []string{"a", "b", "c"} {
+				var buffer []*marshal.Message
 				f.start(client, timeOutSoon, func(msg *marshal.Message) {
+					time.Sleep(500 * time.Millisecond)
+					if buffer = append(buffer, msg); len(buffer) < c.buffer {
+						return
+					}
 					if broken.Swap(false) {
 						f.hang(client)
 					}
-					time.Sleep(500 * time.Millisecond)
-					_ = msg.Commit() // this fails if the partition has moved
+					f.flush(t.Context(), client, buffer)
+					buffer = nil
 				})
 			}
 			time.Sleep(5 * time.Second)
@@ -289,8 +309,8 @@ func TestPartitionMovesAgainOnceItHasRecovered(t *testing.T) {
 			f.write(0, good(c.backlog)...)
 			time.Sleep(8*time.Second + c.later)
 			broken.Store(true)
-			f.write(0, "good")
-			time.Sleep(time.Minute)
+			f.write(0, good(2)...)
+			time.Sleep(time.Minute + 10*time.Second)
 			assert.Len(t, f.hungWorkers(), 2)
 			assert.Empty(t, f.problems("stalled"), "the third worker has handled everything")
 		})
@@ -366,15 +386,17 @@ func TestWhyKeepsNamingTheOldestMessageOfAQueueOrABatch(t *testing.T) {
 		simulateSubtest(t, name, func(t *testing.T) {
 			f := newSinkFleet(t, 2)
 			f.read = read
-			f.start("a", timeOutSoon, func(msg *marshal.Message) {
+			f.start("a", marshal.ConsumerOptions{StallTimeout: 5 * time.Second, MaxInFlight: 50}, func(msg *marshal.Message) {
 				if string(msg.Value) == "bad" {
 					f.hang("a")
 				}
 				_ = msg.Commit() // this fails at the end of the test
 			})
 			f.write(1, "good", "bad", "good", "good")
-			f.flow(20*time.Second, nil)
-			assert.Contains(t, f.run("why"), "marshal peek -topic t -partition 1 -offset 1 ")
+			for _, state := range []string{"while messages pile up", "at MaxInFlight"} {
+				f.flow(20*time.Second, nil)
+				assert.Contains(t, f.run("why"), "marshal peek -topic t -partition 1 -offset 1 ", state)
+			}
 		})
 	}
 }

@@ -58,7 +58,8 @@ type lastOverdue struct {
 
 // findOverdue returns the lastOverdue of this round. A reader fills its buffer over some time, so a message
 // counts as overdue at half the age of the oldest. The last one must be well beyond that. Otherwise messages are
-// still piling up, as in a healthy buffer or in a queue behind the oldest.
+// still piling up, as in a healthy buffer or in a queue behind the oldest. Such a queue also stops growing
+// once its partition is full.
 func (m *Monitor) findOverdue(parts []*Partition, now time.Duration) lastOverdue {
 	oldest, limit := oldestOf(parts), cmp.Or(m.config.StallTimeout, extension.MaxStall)
 	if oldest == nil || oldest.seen.Batch || now-oldest.seen.Since < min(extension.MinStall, limit) {
@@ -82,7 +83,8 @@ func (m *Monitor) findOverdue(parts []*Partition, now time.Duration) lastOverdue
 			}
 		}
 	}
-	if !several || now-last.At < age+age/2 || m.skippedSince(oldest.seen.Since) { // after a skip, the last one is a good one
+	pilingUp := now-last.At < age+age/2 || oldest.Buffer.Full() && !oldest.Buffer.Status().Passed
+	if !several || pilingUp || m.skippedSince(oldest.seen.Since) { // after a skip, the last one is a good one
 		last.p = nil
 	}
 	return last

@@ -19,16 +19,18 @@ type Moves map[lease.Key]Move
 type Move struct {
 	Offset int64
 	At     time.Duration // Mono when it was read
+	Single bool          // its author had one message in flight, so no later one can have hung it
 }
 
 // Marked records a release as unfit. Its offsets are in the events just before the mark.
-func (m Moves) Marked(mark *lease.Event, before []lease.Event, now time.Duration) {
+func (m Moves) Marked(w *lease.World, mark *lease.Event, before []lease.Event, now time.Duration) {
+	author := w.Instance(mark.Instance)
 	for _, e := range slices.Backward(before) {
 		if e.Offset != mark.Offset || e.Kind == lease.Marked {
 			return
 		}
 		if e.Kind == lease.Progressed {
-			m[e.Key] = Move{e.Next, now}
+			m[e.Key] = Move{Offset: e.Next, At: now, Single: author != nil && author.Load.InFlight == 1}
 		}
 	}
 }
@@ -37,7 +39,8 @@ func (m Moves) Marked(mark *lease.Event, before []lease.Event, now time.Duration
 // only have been waiting in a buffer for the one that hangs.
 func (m Moves) Skipped(k lease.Key, from, to int64) {
 	if move, moved := m[k]; moved && move.Offset == from {
-		m[k] = Move{to, move.At}
+		move.Offset = to
+		m[k] = move
 	}
 }
 
@@ -89,7 +92,7 @@ func (m *Monitor) isSecondAttempt(p *Partition, move Move, timedOut bool) bool {
 	case unchanged:
 		return timedOut || d.Oldest == move.Offset
 	default: // Run has no buffer
-		return !d.Calls && d.Since-move.At < m.config.StallTimeout
+		return !d.Calls && !move.Single && d.Since-move.At < m.config.StallTimeout
 	}
 }
 

@@ -7,8 +7,9 @@ import "time"
 const (
 	// minTrialInterval, or StallTimeout if that is longer, is the time in which an idle worker gets its share back.
 	minTrialInterval = 30 * time.Second
-	// trialPatience is how long that message may wait in the channel.
-	trialPatience = time.Second
+	// trialPatience is how long that message may wait in the channel. It is well below the second between
+	// two checks, so that the first check after the handover can end the trial.
+	trialPatience = 500 * time.Millisecond
 	// cheapTrial is the longest trial that is repeated at that interval although it has held messages up.
 	cheapTrial = 3 * time.Second
 )
@@ -30,7 +31,8 @@ type trial struct {
 	began      time.Duration // monotonic; 0 until it has begun
 	givenUp    int64         // Group.Offsets when the partitions were given up
 	unanswered bool          // the application has shown no life since
-	cost       time.Duration // how long the previous trial held messages up
+	cost       time.Duration // how long the previous trial held messages up until the withdrawal
+	drain      time.Duration // how long its partitions then took to leave, as when OnRevoked hangs too
 }
 
 // wait returns the time from a withdrawal to the next trial.
@@ -38,7 +40,7 @@ func (t trial) wait(limit time.Duration) time.Duration {
 	switch {
 	case t.cost == 0:
 		return firstTrialAfter(limit)
-	case t.cost <= cheapTrial:
+	case t.cost+t.drain <= cheapTrial:
 		return max(limit, minTrialInterval)
 	}
 	return max(10*limit, minTrialInterval)
@@ -49,10 +51,11 @@ func firstTrialAfter(limit time.Duration) time.Duration { return max(limit, minT
 
 // HangFacts is what a watchdog decides on, apart from time.
 type HangFacts struct {
-	Others  bool          // another member subscribes to the consumer's topics
-	Channel bool          // the application reads ConsumeChannel
-	Offered bool          // a message waits in that channel, so no goroutine is receiving
-	Waited  time.Duration // for how long
+	Others   bool          // another member subscribes to the consumer's topics
+	Channel  bool          // the application reads ConsumeChannel
+	Offered  bool          // a message waits in that channel, so no goroutine is receiving
+	Waited   time.Duration // for how long
+	Draining bool          // one of its claims is being released
 }
 
 // observe records whether the application has shown life since the last call, and has a message now.
@@ -109,6 +112,9 @@ func (m *Monitor) CheckHang(facts func() HangFacts, now time.Duration) bool {
 	}
 	f := facts()
 	w.certain = w.certain || !f.Channel || w.withdrawn && min(f.Waited, now-w.since) >= trialPatience
+	if w.withdrawn && f.Draining {
+		w.trial.drain = now - w.since
+	}
 	if w.withdraws(f, limit, now) == w.withdrawn {
 		return false
 	}

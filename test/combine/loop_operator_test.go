@@ -55,6 +55,19 @@ func (o *operator) watch(d time.Duration) {
 	}
 }
 
+// awaitNoLag checks that the group works off its backlog. A reader at its capacity needs as long for that as
+// the backlog took to grow.
+func (o *operator) awaitNoLag(limit time.Duration) {
+	for end := time.Now().Add(limit); ; time.Sleep(2 * time.Second) {
+		state, err := o.admin.State(bg, "g")
+		must(o.t, err)
+		lags := slices.ContainsFunc(state.Keys, func(k marshal.KeyLag) bool { return k.Lag > 0 })
+		if !lags || !assert.True(o.t, time.Now().Before(end), "a backlog remains after the outage") {
+			return
+		}
+	}
+}
+
 func playLoopPlan(t *testing.T, seed uint64) {
 	p, r := newLoopPlan(seed), rand.New(rand.NewPCG(seed, 1))
 	t.Logf("%+v", p)
@@ -109,7 +122,8 @@ func (p loopPlan) playOutage(o *operator, broker *testutil.Cluster, workers []*m
 			assert.NoError(t, err)
 		}
 	})
-	defer time.Sleep(time.Minute + 2*p.FlushEvery) // until all of that is committed
+	defer o.awaitNoLag(p.Outage + time.Minute + 2*p.FlushEvery)
+	defer time.Sleep(time.Minute + 2*p.FlushEvery) // the workers settle
 	defer producing.Wait()
 	defer stop()
 

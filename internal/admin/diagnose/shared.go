@@ -153,19 +153,18 @@ func (g *Group) shareBacklog(problems []Problem, all []lagging, cause string) {
 	for _, p := range all {
 		total.End, total.Age = total.End+max(p.Lag(), 0), max(total.Age, p.Age)
 	}
-	furthest := slices.MaxFunc(all, func(a, b lagging) int { return cmp.Compare(a.Lag(), b.Lag()) })
+	slices.SortStableFunc(all, func(a, b lagging) int { return cmp.Compare(b.Lag(), a.Lag()) })
+	furthest := all[0]
 	text := fmt.Sprintf("in %d partitions, %s%s; %s/%d has the highest lag, %d",
 		len(all), total.backlog(), cause, furthest.Key.Topic, furthest.Key.Partition, furthest.Lag())
 
 	// More workers help if they can relieve any of the owners.
-	claims := func(p lagging) int {
-		_, l, _ := g.w.Owner(p.Key.Topic, p.Key.Partition)
-		return min(g.w.HeldCount(l.Instance), 2)
+	relieved := slices.IndexFunc(all, func(p lagging) bool { return !strings.Contains(problems[p.problem].Advice, workersCannotHelp) })
+	example := all[max(relieved, 0)]
+	advice := strings.TrimPrefix(problems[example.problem].Advice, example.newOwnerAdvice())
+	if i := slices.IndexFunc(all, func(p lagging) bool { return p.NewOwner }); i >= 0 {
+		advice = all[i].newOwnerAdvice() + advice
 	}
-	example := slices.MaxFunc(all, func(a, b lagging) int {
-		return cmp.Or(cmp.Compare(claims(a), claims(b)), cmp.Compare(a.Lag(), b.Lag()))
-	})
-	advice := problems[example.problem].Advice
 	for _, p := range all {
 		problems[p.problem].Text, problems[p.problem].Advice = text, advice
 	}

@@ -142,19 +142,23 @@ func TestSinksGetTheirSharesBackAfterAnOutage(t *testing.T) {
 	for name, c := range map[string]struct {
 		outage, again time.Duration // the store is back for 5 s between the two
 		blocks        bool
+		onlyOne       bool // the others can reach the store
 	}{
 		"just beyond StallTimeout": {outage: 32 * time.Second},
 		"during a trial":           {outage: 75 * time.Second},
 		"twice":                    {outage: 35 * time.Second, again: 60 * time.Second},
 		"after a failed trial":     {outage: 57 * time.Second, blocks: true},
+		"for one worker":           {outage: 75 * time.Second, blocks: true, onlyOne: true},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			f := newSinkFleet(t, 6)
 			f.blocks = c.blocks
 			f.startSinks(marshal.ConsumerOptions{StallTimeout: sinkTimeout}, 4, "a", "b", "c")
 			f.flow(2*time.Second, nil)
-			f.down.Store(true)
+			f.down.Store(!c.onlyOne)
+			f.cutOff.Store("a", true)
 			f.flow(c.outage, nil)
+			f.cutOff.Clear()
 			if c.again > 0 {
 				f.down.Store(false)
 				f.flow(5*time.Second, nil)
@@ -184,22 +188,46 @@ func TestTrialsOfAHungWorkerHoldLittleUp(t *testing.T) {
 			assert.Contains(t, f.run("why"), "a may hang: offset")
 
 			var held time.Duration
-			f.flow(3*time.Minute, func() {
+			f.flow(10*time.Minute-sinkTimeout-15*time.Second, func() {
 				if f.share("a") > 0 {
 					held += time.Second / 4
 				}
 			})
 			assert.Positive(t, held)
-			assert.Less(t, held, 3*time.Minute/19, "that is one StallTimeout in the rest of ten minutes")
+			assert.Less(t, held, sinkTimeout, "that is what one trial of full length would cost in these ten minutes")
 			assert.Contains(t, f.run("why"), "a hangs: offset")
-
-			if hooks == nil {
-				f.cutOff.Clear()
-				f.flow(35*time.Second, nil)
-				f.checkRecovered()
-			}
 		})
 	}
+}
+
+// Short trials can miss every look of such a loop.
+func TestTrialsFindALoopThatPollsTheChannel(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f, o := newSinkFleet(t, 4), marshal.ConsumerOptions{StallTimeout: sinkTimeout}
+		f.startSinks(o, 1, "b")
+		f.read = func(ctx context.Context, c *marshal.Consumer, _ func(*marshal.Message)) {
+			for messages := c.ConsumeChannel(); ctx.Err() == nil; {
+				select {
+				case msg, open := <-messages:
+					if open {
+						f.flush(ctx, "a", []*marshal.Message{msg})
+					}
+				default: // it always looks at the worst time, long after a message has arrived
+					for len(messages) == 0 && ctx.Err() == nil {
+						time.Sleep(250 * time.Millisecond)
+					}
+					time.Sleep(3 * time.Second)
+				}
+			}
+		}
+		f.workers["a"] = f.start("a", o, nil)
+		f.cutOff.Store("a", true)
+		f.flow(sinkTimeout+15*time.Second, nil)
+		require.Zero(t, f.share("a"))
+		f.cutOff.Clear()
+		f.flow(11*sinkTimeout, nil)
+		f.checkRecovered()
+	})
 }
 
 // Such a worker takes messages in each trial, and holds them for a whole StallTimeout.

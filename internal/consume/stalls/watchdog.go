@@ -31,6 +31,7 @@ type trial struct {
 	began      time.Duration // monotonic; 0 until it has begun
 	givenUp    int64         // Group.Offsets when the partitions were given up
 	unanswered bool          // the application has shown no life since
+	silentFrom time.Duration // monotonic; the first withdrawal since its last sign of life
 	cost       time.Duration // how long the previous trial held messages up until the withdrawal
 	drain      time.Duration // how long its partitions then took to leave, as when OnRevoked hangs too
 }
@@ -44,6 +45,15 @@ func (t trial) wait(limit time.Duration) time.Duration {
 		return max(limit, minTrialInterval)
 	}
 	return max(10*limit, minTrialInterval)
+}
+
+// patience returns how long a message may wait in the channel. Short trials can all miss a loop that looks at
+// its channel only now and then, so trials become longer after nine times StallTimeout.
+func (t trial) patience(limit time.Duration) time.Duration {
+	if t.began-t.silentFrom < 9*limit {
+		return trialPatience
+	}
+	return max(limit/3, trialPatience)
 }
 
 // firstTrialAfter leaves a fifth of the interval for the handovers.
@@ -80,7 +90,7 @@ func (w *watchdog) withdraws(f HangFacts, limit, now time.Duration) bool {
 		return false
 	case w.withdrawn: // a partition that has stayed here may make a trial needless
 		return !f.Channel || f.Offered || now-w.since < w.trial.wait(limit)
-	case w.trial.unanswered && f.Waited >= trialPatience:
+	case w.trial.unanswered && f.Waited >= w.trial.patience(limit):
 		return true
 	}
 	return w.expired(limit) && (!f.Channel || f.Offered)
@@ -91,7 +101,10 @@ func (w *watchdog) withdraws(f HangFacts, limit, now time.Duration) bool {
 // In an outage, trials cost nothing.
 func (m *Monitor) nextTrial(last trial, now time.Duration) trial {
 	g := m.host.Group()
-	next := trial{givenUp: g.Offsets}
+	next := trial{givenUp: g.Offsets, silentFrom: now}
+	if last.unanswered {
+		next.silentFrom = last.silentFrom
+	}
 	failed := last.began > 0 && m.conditions.committedAt < last.began+m.config.StallTimeout
 	if failed && (g.Offsets != m.stop.offsets || g.OthersIdle && g.Offsets != last.givenUp) {
 		next.cost = now - last.began

@@ -138,24 +138,6 @@ func TestLoopThatCommitsInBatchesIsBlueOnlyAtFirst(t *testing.T) {
 	})
 }
 
-func TestSlowCallsOfRunBatchAreBlueOnlyAtFirst(t *testing.T) {
-	memnet.Simulate(t, func(t *testing.T) {
-		broker := startBroker(t, 0)
-		_, c := startConsumer(t, broker, "w1", "billing")
-		var running sync.WaitGroup
-		t.Cleanup(running.Wait)
-		running.Go(func() {
-			assert.NoError(t, c.RunBatch(t.Context(), func(context.Context, []*marshal.Message) error {
-				time.Sleep(8 * time.Second) // the next batch begins to fill meanwhile
-				return nil
-			}, marshal.BatchOptions{Size: 1000, Wait: 10 * time.Second}, marshal.RunOptions{Concurrency: 4}))
-		})
-		produceEvery(t, broker, 330*time.Millisecond)
-		time.Sleep(70 * time.Second)
-		assert.Equal(t, []string{"green"}, watch(t, New(dialAdmin(t, broker), "billing"), 30*time.Second).colours())
-	})
-}
-
 func TestWaitIsRememberedOnlyWhileItsMessageIsUncommitted(t *testing.T) {
 	problem := func(code, severity string) func(*marshal.GroupState) {
 		return func(s *marshal.GroupState) {

@@ -132,8 +132,8 @@ func (m *Monitor) UpdateConditions(parts []*Partition, known []Found, now time.D
 		if found := w.found[at]; found.continues(&old) {
 			found.Since, found.Began, found.passed = old.Since, old.Began, found.passed || old.passed
 			w.found[at] = found
-		} else if old.waitsForApplication() && (found.Kind == 0 || found.Kind == old.Kind) && !old.timedOut(now) &&
-			(!w.isHeldBack(at.key) || w.isGathering(at.key)) && !m.skippedSince(old.Began) { // a wait that an operator has ended is not a usual one
+		} else if old.waitsForApplication() && (found.Kind == 0 || found.Kind == old.Kind) && !w.isHeldBack(at.key) && !old.timedOut(now) &&
+			!m.skippedSince(old.Began) { // a wait that an operator has ended is not a usual one
 			w.threshold.Observe(old.Began, now)
 		}
 	}
@@ -155,11 +155,6 @@ func (w *conditionWatch) add(c Found) {
 // isHeldBack reports whether a partition has a failure or waits for a limit.
 func (w *conditionWatch) isHeldBack(k lease.Key) bool {
 	return w.found[slot{k, aspectObstacle}].Kind != 0 || w.found[slot{k, aspectRetryAfter}].Kind != 0
-}
-
-// isGathering reports whether a partition's next batch is filling. That is part of RunBatch's usual pace.
-func (w *conditionWatch) isGathering(k lease.Key) bool {
-	return w.found[slot{k, aspectObstacle}].Cause == extension.CauseGathering
 }
 
 // explains reports whether another condition of its partition accounts for a wait for the application.

@@ -29,7 +29,7 @@ func (g *Group) forwarderAdvice(p Problem, sources sharing, member *lease.Instan
 			return ""
 		}
 		advice := "If the lag keeps growing, make the service answer faster. If the service has capacity to spare, "
-		if strings.Contains(p.Advice, workersCannotHelp) { // a shared backlog is also about other owners
+		if strings.Contains(p.Advice, addPartitions) { // a shared backlog is also about other owners
 			return advice + "add partitions, or raise -concurrency unless -order is partition. " +
 				"More forwarders cannot help, because its owner has no other partition."
 		}

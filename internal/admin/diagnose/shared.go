@@ -139,33 +139,3 @@ func (g *Group) findShared() {
 		letters.share(g.deadLetters(letters))
 	}
 }
-
-// lagging is a partition that is behind, and the index of that problem.
-type lagging struct {
-	Partition
-	problem int
-}
-
-// shareBacklog gives the problems of several partitions that are behind one text and one piece of advice, so that
-// they are shown together. cause is what their texts say after the figures.
-func (g *Group) shareBacklog(problems []Problem, all []lagging, cause string) {
-	var total Partition
-	for _, p := range all {
-		total.End, total.Age = total.End+max(p.Lag(), 0), max(total.Age, p.Age)
-	}
-	slices.SortStableFunc(all, func(a, b lagging) int { return cmp.Compare(b.Lag(), a.Lag()) })
-	furthest := all[0]
-	text := fmt.Sprintf("in %d partitions, %s%s; %s/%d has the highest lag, %d",
-		len(all), total.backlog(), cause, furthest.Key.Topic, furthest.Key.Partition, furthest.Lag())
-
-	// More workers help if they can relieve any of the owners.
-	relieved := slices.IndexFunc(all, func(p lagging) bool { return !strings.Contains(problems[p.problem].Advice, workersCannotHelp) })
-	example := all[max(relieved, 0)]
-	advice := strings.TrimPrefix(problems[example.problem].Advice, example.newOwnerAdvice())
-	if i := slices.IndexFunc(all, func(p lagging) bool { return p.NewOwner }); i >= 0 {
-		advice = all[i].newOwnerAdvice() + advice
-	}
-	for _, p := range all {
-		problems[p.problem].Text, problems[p.problem].Advice = text, advice
-	}
-}

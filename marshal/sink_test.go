@@ -287,6 +287,27 @@ func TestRebalanceDoesNotPassOnABadMessageDuringItsSecondAttempt(t *testing.T) {
 	}
 }
 
+// The first move has another cause, such as an outage, and the workers that return from it start a rebalance.
+func TestRebalanceDoesNotPassOnABadMessageSoonAfterAnotherStall(t *testing.T) {
+	for bad := range int32(2) { // the assignment wants to move one of them
+		simulateSubtest(t, fmt.Sprint(bad), func(t *testing.T) {
+			f, o := newSinkFleet(t, 2), marshal.ConsumerOptions{StallTimeout: sinkTimeout}
+			f.start("a", o, func(*marshal.Message) { <-t.Context().Done() })
+			f.send(bad, "good", "bad")
+			f.send(1-bad, "good")
+			time.Sleep(sinkTimeout + 5*time.Second)
+			f.aggregate("b", o, 1)
+			time.Sleep(10 * time.Second)
+			f.aggregate("c", o, 1)
+			f.aggregate("d", o, 1)
+			time.Sleep(10 * time.Second)
+			assert.Equal(t, []string{"b"}, f.hungWorkers())
+			time.Sleep(2 * sinkTimeout)
+			assert.Len(t, f.hungWorkers(), 2)
+		})
+	}
+}
+
 // Such workers never withdraw, so only their unfit marks keep the partitions from returning.
 func TestWorkersThatKeepReadingGetTheirSharesBackAfterAnOutage(t *testing.T) {
 	simulate(t, func(t *testing.T) {

@@ -91,8 +91,10 @@ func (m *Monitor) isSecondAttempt(p *Partition, move Move, timedOut bool) bool {
 		return false
 	case unchanged:
 		return timedOut || d.Oldest == move.Offset
+	case timedOut && move.Single: // a new stall; until its timeout, a handover still must not pass it on
+		return false
 	default: // Run has no buffer
-		return !d.Calls && !move.Single && d.Since-move.At < m.config.StallTimeout
+		return !d.Calls && d.Since-move.At < m.config.StallTimeout
 	}
 }
 

@@ -172,6 +172,31 @@ func TestSinksGetTheirSharesBackAfterAnOutage(t *testing.T) {
 	}
 }
 
+func TestTrialsOfAHungWorkerAreShort(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newSinkFleet(t, 4)
+		f.blocks = true
+		f.startSinks(marshal.ConsumerOptions{StallTimeout: sinkTimeout}, 1, "a", "b")
+		f.cutOff.Store("a", true)
+		f.flow(sinkTimeout+10*time.Second, nil)
+		assert.Contains(t, f.run("why"), "a may hang: offset")
+
+		var held time.Duration
+		f.flow(3*time.Minute, func() {
+			if f.share("a") > 0 {
+				held += time.Second / 4
+			}
+		})
+		assert.Positive(t, held)
+		assert.Less(t, held, 3*time.Minute/19, "that is one StallTimeout in the rest of ten minutes")
+		assert.Contains(t, f.run("why"), "a hangs: offset")
+
+		f.cutOff.Clear()
+		f.flow(35*time.Second, nil)
+		f.checkRecovered()
+	})
+}
+
 func TestTrialsOfAHungWorkerHoldLittleUp(t *testing.T) {
 	waitsForTheLoop := &marshal.ClaimHooks{OnRevoked: func(ctx context.Context, _ *marshal.Claim) error {
 		<-ctx.Done()
@@ -359,7 +384,7 @@ func TestPartitionMovesAgainOnceItHasRecovered(t *testing.T) {
 			time.Sleep(8*time.Second + c.later)
 			broken.Store(true)
 			f.write(0, good(2)...)
-			time.Sleep(time.Minute + 10*time.Second)
+			time.Sleep(time.Minute)
 			assert.Len(t, f.hungWorkers(), 2)
 			assert.Empty(t, f.problems("stalled"), "the third worker has handled everything")
 		})

@@ -18,10 +18,13 @@ type backlogKind struct {
 
 // backlogKind reports whether a problem of p is a backlog, and of which kind.
 func (g *Group) backlogKind(p Partition, problem Problem) (backlogKind, bool) {
+	if problem.Code != "behind" {
+		return backlogKind{}, false
+	}
 	cause, ok := strings.CutPrefix(problem.Text, p.backlog())
 	advice := strings.Replace(strings.TrimPrefix(problem.Advice, p.newOwnerAdvice()), addPartitions, addWorkers, 1)
 	_, l, _ := g.w.Owner(p.Key.Topic, p.Key.Partition)
-	return backlogKind{cause, advice, g.reports.Forwarders[l.Instance]}, ok && problem.Code == "behind"
+	return backlogKind{cause, advice, g.reports.Forwarders[l.Instance]}, ok
 }
 
 // lagging is a partition that is behind, and the index of that problem.

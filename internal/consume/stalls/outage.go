@@ -5,7 +5,7 @@ import "time"
 // A worker that stalls in an outage of its store is not at fault, and must get its share back soon. One that stalls
 // while the others commit must not keep holding their messages up. This file tells the two apart.
 
-// Group tells whether a consumer's group gets its work done.
+// Group describes the progress of a consumer's group.
 type Group struct {
 	Offsets    int64 // the sum of the committed offsets of the consumer's topics
 	OthersIdle bool  // other members own partitions, and have no lag

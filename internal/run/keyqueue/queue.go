@@ -24,6 +24,10 @@ type Queue[P, T any] struct {
 	ready   heap[*Partition[P, T]] // by workers, then turn
 	delayed heap[retry[P, T]]      // by due time
 	seq     int64                  // the source of Task.seq and Partition.turn
+
+	// freed, unless it is nil, ranks better than its place in ready says, because Done has not moved it up. It usually
+	// gets its worker back at once, and would only move down again.
+	freed *Partition[P, T]
 }
 
 type retry[P, T any] struct {
@@ -78,6 +82,10 @@ func (p *Partition[P, T]) hasNewWork() bool {
 	return p.fresh.head != nil || len(p.unblocked) > 0 || p.more
 }
 
+func (p *Partition[P, T]) wantsWorker() bool {
+	return !p.suspended && (p.hasNewWork() || p.due.head != nil)
+}
+
 // stop takes t out of the running tasks.
 func (p *Partition[P, T]) stop(t *Task[T]) {
 	p.running.remove(t)
@@ -87,13 +95,18 @@ func (p *Partition[P, T]) stop(t *Task[T]) {
 	t.detached = false
 }
 
+func (p *Partition[P, T]) rank() rank { return rank{int64(p.workers), p.turn} }
+
 // update restores p's place among the ready partitions.
 func (q *Queue[P, T]) update(p *Partition[P, T]) {
-	if p.suspended || !p.hasNewWork() && p.due.head == nil {
+	if q.freed == p {
+		q.freed = nil
+	}
+	if !p.wantsWorker() {
 		q.ready.remove(&p.slot)
 		return
 	}
-	q.ready.set(&p.slot, p, rank{int64(p.workers), p.turn})
+	q.ready.set(&p.slot, p, p.rank())
 }
 
 // Wake ends a suspension, and notes that p's source may have more tasks.
@@ -131,6 +144,9 @@ func (q *Queue[P, T]) Add(p *Partition[P, T], tasks ...*Task[T]) {
 func (q *Queue[P, T]) Next() *Partition[P, T] {
 	if len(q.ready) == 0 {
 		return nil
+	}
+	if q.freed != nil && q.freed.rank().less(q.ready[0].rank) {
+		return q.freed
 	}
 	return q.ready[0].value
 }
@@ -187,7 +203,14 @@ func (q *Queue[P, T]) Attach(p *Partition[P, T], t *Task[T]) {
 // Done removes a running task and frees its key.
 func (q *Queue[P, T]) Done(p *Partition[P, T], t *Task[T]) {
 	p.done(t)
-	q.update(p)
+	if !p.Ready() || !p.wantsWorker() {
+		q.update(p)
+		return
+	}
+	if q.freed != nil {
+		q.update(q.freed)
+	}
+	q.freed = p
 }
 
 func (p *Partition[P, T]) done(t *Task[T]) {

@@ -1,10 +1,27 @@
 package run
 
-import "sync"
+import (
+	"sync"
+	"sync/atomic"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
+)
+
+// A sync.Mutex wakes one waiter at a time, and hands itself over in strict order once one has waited a millisecond.
+// With thousands of workers, it then stays locked through each switch between goroutines, and every call that returns
+// joins the queue. So while more than crowd workers are busy, they wait beside the mutex instead. Each unlock wakes one
+// of them, and the mutex goes to whoever is running. It also lets the runner's other goroutines pass those workers.
+//
+// A few workers are better off in the mutex, which can avoid putting their threads to sleep.
+const crowd = 64
 
 // runnerMutex is the type of Runner.mu. It has no methods, so that each caller must say whether series may go on.
 // A series changes its source and its task without the lock.
-type runnerMutex sync.Mutex
+type runnerMutex struct {
+	mutex    sync.Mutex
+	crowded  atomic.Bool   // more than crowd workers were busy at the last unlock
+	released chan struct{} // signalled after each unlock
+}
 
 // lockAndStopSeries begins a critical section in which no series runs, and which may therefore use all state.
 func (r *Runner[M]) lockAndStopSeries() {
@@ -14,10 +31,21 @@ func (r *Runner[M]) lockAndStopSeries() {
 
 // lockBesideSeries begins a critical section that must leave alone the sources, tasks and calls of running series,
 // and the limits that they rely on. It is for a worker between two calls.
-func (r *Runner[M]) lockBesideSeries() { (*sync.Mutex)(&r.mu).Lock() }
+func (r *Runner[M]) lockBesideSeries() { r.mu.mutex.Lock() }
 
-// tryLockBesideSeries is lockBesideSeries, but returns false instead of waiting.
-func (r *Runner[M]) tryLockBesideSeries() bool { return (*sync.Mutex)(&r.mu).TryLock() }
+// lockAfterCall is lockBesideSeries for a worker that has just made a check of the lease. If it has to wait, it
+// replaces that check, so that no call starts on an old one.
+func (r *Runner[M]) lockAfterCall(check leaseCheck) leaseCheck {
+	for !r.mu.mutex.TryLock() {
+		if !r.mu.crowded.Load() {
+			r.lockBesideSeries()
+			return r.checkLease()
+		}
+		<-r.mu.released
+		check = r.checkLease() // reading the clock under the lock would hold up the others
+	}
+	return check
+}
 
 // unlock ends a critical section. Any may have made work, so this is where a worker is woken for it.
 // That worker's own unlock wakes the next.
@@ -28,9 +56,13 @@ func (r *Runner[M]) unlock() {
 	r.unlockWithoutWaking()
 }
 
-// unlockWithoutWaking is unlock for a caller that has made no work.
+// unlockWithoutWaking is unlock for a caller that has made no work, and so wakes no idle worker.
 func (r *Runner[M]) unlockWithoutWaking() {
 	r.watchLeads()
 	r.reportAsking()
-	(*sync.Mutex)(&r.mu).Unlock()
+	if crowded := r.pool.busy > crowd; crowded != r.mu.crowded.Load() {
+		r.mu.crowded.Store(crowded)
+	}
+	r.mu.mutex.Unlock()
+	clock.Notify(r.mu.released) // even without a crowd, because the last of one may still be waiting
 }

@@ -93,11 +93,11 @@ func (p *pool[M]) wakeIdle() {
 // wakeWorker wakes one worker if there is work for it.
 func (r *Runner[M]) wakeWorker() {
 	switch p := &r.pool; {
-	case p.waking, !r.hasWork():
+	case p.waking, len(p.idle) == 0 && p.workers >= p.mostWorkers(), !r.hasWork():
 	case len(p.idle) > 0:
 		p.waking = true
 		p.wakeIdle()
-	case p.workers < p.mostWorkers():
+	default:
 		p.waking = true
 		p.workers++
 		r.wg.Go(func() { r.work(newWorker[M](), nil) })

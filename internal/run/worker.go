@@ -52,11 +52,8 @@ func (r *Runner[M]) next(w *worker[M], err error) bool {
 
 // exchange is the part of next that needs the lock, and takes it. fresh is as for await.
 func (r *Runner[M]) exchange(w *worker[M], res result, check leaseCheck, fresh bool) bool {
-	c := &w.call
-	if !r.tryLockBesideSeries() {
-		fresh = false
-		r.lockBesideSeries()
-	}
+	c, endedAt := &w.call, check.now
+	check = r.lockAfterCall(check)
 	defer r.unlock()
 	if w.leads && w.series.source != nil {
 		fresh = false
@@ -74,8 +71,8 @@ func (r *Runner[M]) exchange(w *worker[M], res result, check leaseCheck, fresh b
 		r.pool.stepDown(w)
 		return false
 	default:
-		r.endCall(c, res, check.now)
-		r.settleCall(c, res, check.now)
+		r.endCall(c, res, endedAt)
+		r.settleCall(c, res, endedAt)
 	}
 	return r.await(w, check, fresh)
 }

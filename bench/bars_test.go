@@ -120,7 +120,7 @@ func TestBenchmarkReportListsAndCountsMetAndMissedTargets(t *testing.T) {
 		"bar rss_above_max 26 MiB limit<=48 met",
 		"bar commit_1_to_release 1.111 ratio limit<=1.150 met",
 		"bar commit_allocs 1 per_commit limit<=0 missed",
-	}, "\n")+"\nbars: 11 met, 3 missed, 0 not judged, 66 not measured\n", text)
+	}, "\n")+"\nbars: 11 met, 3 missed, 0 not judged, 77 not measured\n", text)
 	assert.Equal(t, 3, missed)
 }
 

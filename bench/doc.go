@@ -33,7 +33,7 @@
 //
 // # Thresholds
 //
-// bars.go, live_report.go and backlog.go set the thresholds, which the code and the output call bars.
+// bars.go, live_report.go, calls.go and backlog.go set the thresholds, which the code and the output call bars.
 // Most are ratios to another program in the same run: a peer (another client library), the floor (the
 // work that no client can avoid), or Marshal's last release, which is built for the run. So they do not
 // depend on the speed of the machine.

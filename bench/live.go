@@ -23,7 +23,6 @@ func liveContents() []content {
 		// turn_wait is the longest time that a partition delivers nothing, while one goroutine works through a backlog.
 		{Name: "turn_wait", Partitions: 6, N: 60_000, Limit: 50 + 50*scale, Delay: 35 * time.Millisecond, Modes: all[:1]},
 		{Name: "backlog_pool", Partitions: 8, N: 120_000 * scale, Workers: 1000, Delay: 10 * time.Millisecond, Modes: all},
-		manyCalls(250), manyCalls(1000), manyCalls(5000),
 		{Name: "tail_5k_run", Partitions: 12, Rate: 5000, Modes: []string{"marshal-run", "franz-pool"}},
 		{Name: "tail_2k_pool", Partitions: 12, Rate: 2000, Workers: 128, Delay: 20 * time.Millisecond, Modes: all},
 		{Name: "tail_5k", Partitions: 12, Rate: 5000, Modes: all},
@@ -33,6 +32,7 @@ func liveContents() []content {
 		{Name: "batches_secure", Partitions: 8, N: 1_000_000 * scale, Secure: true, Modes: []string{"marshal-batches", "franz-group"}},
 		{Name: "tail_5k_secure", Partitions: 12, Rate: 5000, Secure: true, Modes: all[:2]},
 	}
+	cs = append(cs, callContents()...)
 	for i := range cs {
 		c := &cs[i]
 		c.Size, c.Codec = 100, "none"
@@ -41,14 +41,6 @@ func liveContents() []content {
 		}
 	}
 	return slices.DeleteFunc(cs, func(c content) bool { return !c.wanted() || c.Secure && *secure == "" })
-}
-
-// manyCalls returns a backlog of about four seconds for n concurrent handler calls of 10 ms.
-func manyCalls(n int) content {
-	return content{
-		Name: fmt.Sprint("calls_", n), Partitions: 8, N: 400 * int64(n), Workers: n, Delay: 10 * time.Millisecond,
-		Modes: []string{"marshal-run", untrackedMode}, onlyNamed: true,
-	}
 }
 
 // compareLive measures the selected live workloads.

@@ -22,7 +22,7 @@ var (
 var overheadWorkloads = map[string]pairing{
 	"run_noop": runPairing, "run_noop_zipf": runPairing, "run_noop_100k": runPairing,
 	"run_2us": runPairing, "run_20us": runPairing, "run_10ms": runPairing,
-	"calls_250": callPairing, "calls_1000": callPairing, "calls_5000": callPairing,
+	"calls_250": callPairing, "calls_1000": callPairing, "calls_5000": callPairing, "calls_20000": callPairing,
 	"once_noop": oncePairing, "once_noop_128": oncePairing,
 	"backlog_pool": {"marshal-channel", "franz-group", handlerRate},
 	"1k":           {"marshal-batches", "franz-group", rate},

@@ -78,7 +78,9 @@ func (g *governor) observe(p probe) (lasting bool) {
 	switch {
 	case delay >= g.tolerance/2 && excess > 0:
 		if delay >= g.tolerance {
-			g.limit = max(min(g.limit, p.busy-excess), g.floor)
+			// Thousands of handlers that each need a moment also crowd the CPUs, but cutting them all would leave those idle.
+			affordable := int(time.Duration(excess) * (g.tolerance / 2) / delay)
+			g.limit = max(min(g.limit, p.busy-excess+affordable), g.floor)
 		}
 		if !wary {
 			g.crowded = 0

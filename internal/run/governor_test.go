@@ -75,6 +75,16 @@ func TestLimitOnComputingHandlersLetsIOBoundOnesRunInABusyProcess(t *testing.T) 
 	assert.Greater(t, handled, 3000, "about 5,000 are possible, and the governor's minimum alone allows 200")
 }
 
+func TestLimitKeepsAsManyRunnableHandlersAsFitInHalfOfTheTolerance(t *testing.T) {
+	const runnable = 4000
+	for each, want := range map[time.Duration]int{25 * time.Microsecond: 2000, time.Millisecond: 50, 10 * time.Millisecond: 5} {
+		g := newGovernor(1, 100*time.Millisecond)
+		g.limit = runnable
+		g.observe(probe{at: runnable * each, runnable: runnable, busy: runnable})
+		assert.InDelta(t, want, g.limit, floorPerCPU, "handlers that need the CPU for %v", each)
+	}
+}
+
 func TestBlockedHandlersReachFullConcurrency(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startHost(t, Config[message]{Options: Options{Concurrency: 5000}, Handler: func(context.Context, *message) error {

@@ -78,8 +78,9 @@ func (g *governor) observe(p probe) (lasting bool) {
 	switch {
 	case delay >= g.tolerance/2 && excess > 0:
 		if delay >= g.tolerance {
-			// Thousands of handlers that each need a moment also crowd the CPUs, but cutting them all would leave those idle.
-			affordable := int(time.Duration(excess) * (g.tolerance / 2) / delay)
+			// Keep as many as can run in a quarter of the tolerance. If thousands of handlers each need only a moment,
+			// the CPUs would otherwise be idle until the limit has grown back.
+			affordable := int(time.Duration(excess) * (g.tolerance / 4) / delay)
 			g.limit = max(min(g.limit, p.busy-excess+affordable), g.floor)
 		}
 		if !wary {

@@ -75,9 +75,9 @@ func TestLimitOnComputingHandlersLetsIOBoundOnesRunInABusyProcess(t *testing.T) 
 	assert.Greater(t, handled, 3000, "about 5,000 are possible, and the governor's minimum alone allows 200")
 }
 
-func TestLimitKeepsAsManyRunnableHandlersAsFitInHalfOfTheTolerance(t *testing.T) {
+func TestLimitKeepsAsManyRunnableHandlersAsFitInAQuarterOfTheTolerance(t *testing.T) {
 	const runnable = 4000
-	for each, want := range map[time.Duration]int{25 * time.Microsecond: 2000, time.Millisecond: 50, 10 * time.Millisecond: 5} {
+	for each, want := range map[time.Duration]int{25 * time.Microsecond: 1000, time.Millisecond: 25, 10 * time.Millisecond: 3} {
 		g := newGovernor(1, 100*time.Millisecond)
 		g.limit = runnable
 		g.observe(probe{at: runnable * each, runnable: runnable, busy: runnable})

@@ -7,12 +7,13 @@ import (
 	"github.com/kafka-marshal/marshal/internal/clock"
 )
 
-// A sync.Mutex wakes one waiter at a time, and hands itself over in strict order once one has waited a millisecond.
-// With thousands of workers, it then stays locked through each switch between goroutines, and every call that returns
-// joins the queue. So while more than crowd workers are busy, they wait beside the mutex instead. Each unlock wakes one
-// of them, and the mutex goes to whoever is running. It also lets the runner's other goroutines pass those workers.
+// crowd is the most busy workers that wait in the runner's mutex. For so few, it can avoid putting threads to sleep.
 //
-// A few workers are better off in the mutex, which can avoid putting their threads to sleep.
+// But a sync.Mutex wakes one waiter at a time, and hands itself over in strict order once one has waited a millisecond.
+// With thousands of workers, it then stays locked through each switch between goroutines, and every call that returns
+// joins the queue. So more workers wait beside the mutex. Each unlock wakes one of them, and the mutex goes to whoever
+// is running. A worker that loses goes to the back, so its wait has no fixed bound. The runner's other goroutines
+// always wait in the mutex, and so pass those workers.
 const crowd = 64
 
 // runnerMutex is the type of Runner.mu. It has no methods, so that each caller must say whether series may go on.
@@ -33,8 +34,8 @@ func (r *Runner[M]) lockAndStopSeries() {
 // and the limits that they rely on. It is for a worker between two calls.
 func (r *Runner[M]) lockBesideSeries() { r.mu.mutex.Lock() }
 
-// lockAfterCall is lockBesideSeries for a worker that has just made a check of the lease. If it has to wait, it
-// replaces that check, so that no call starts on an old one.
+// lockAfterCall is lockBesideSeries for a worker that has just checked the lease. It returns that check, or a new
+// one if the worker had to wait, so that no call starts on an old check.
 func (r *Runner[M]) lockAfterCall(check leaseCheck) leaseCheck {
 	for !r.mu.mutex.TryLock() {
 		if !r.mu.crowded.Load() {

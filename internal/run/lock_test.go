@@ -18,12 +18,7 @@ func withConcurrency(calls, partitions int) emitSetup {
 
 func TestCrowdThatWaitsForTheLockStartsNothingAfterLeaseExpiryPauseLostClaimOrShutdown(t *testing.T) {
 	const concurrency = 2 * crowd
-	for name, change := range map[string]func(*emitHost){
-		"lease":      func(h *emitHost) { h.deadline.Store(0) },
-		"pause":      func(h *emitHost) { h.claims[0].gateClosed.Store(true) },
-		"lost claim": func(h *emitHost) { h.claims[0].cancel(errDeclined) },
-		"shutdown":   func(h *emitHost) { h.stop() },
-	} {
+	for name, change := range changesThatForbidCalls {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var calls atomic.Int64

@@ -41,13 +41,16 @@ func (h *batchHost) series() int {
 	return h.runner.pool.series
 }
 
+// changesThatForbidCalls take effect without the runner's lock.
+var changesThatForbidCalls = map[string]func(*emitHost){
+	"lease":      func(h *emitHost) { h.deadline.Store(0) },
+	"pause":      func(h *emitHost) { h.claims[0].gateClosed.Store(true) },
+	"lost claim": func(h *emitHost) { h.claims[0].cancel(errDeclined) },
+	"shutdown":   func(h *emitHost) { h.stop() },
+}
+
 func TestQuickHandlerStopsOnLeaseExpiryPauseLostClaimOrShutdown(t *testing.T) {
-	for name, change := range map[string]func(*emitHost){
-		"lease":      func(h *emitHost) { h.deadline.Store(0) },
-		"pause":      func(h *emitHost) { h.claims[0].gateClosed.Store(true) },
-		"lost claim": func(h *emitHost) { h.claims[0].cancel(errDeclined) },
-		"shutdown":   func(h *emitHost) { h.stop() },
-	} {
+	for name, change := range changesThatForbidCalls {
 		for _, last := range []int64{50, int64(chunkSize[message]()) - 1} {
 			t.Run(fmt.Sprint(name, " at ", last), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {

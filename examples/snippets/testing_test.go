@@ -14,7 +14,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// The unit tests that docs/testing.md quotes, with the handlers that they test.
+// The unit tests that docs/testing.md quotes or names, with the handlers that they test.
 
 // requireValue stands for your handler.
 func requireValue(_ context.Context, msg *marshal.Message) error {

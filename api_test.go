@@ -194,7 +194,11 @@ var methods = map[string]method{
 	"Marshaler.ReleasePartition": {after: ErrTerminated, limit: callLimit, needsOwnFixture: true, call: func(s *fixture, _ context.Context) any {
 		return s.m.ReleasePartition("held", 0, 2)
 	}},
-	"Marshaler.Seek":       {after: ErrTerminated, call: func(s *fixture, ctx context.Context) any { return s.m.Seek(ctx, "read", 0, 0) }},
+	"Marshaler.Seek": {after: ErrTerminated, call: func(s *fixture, ctx context.Context) any { return s.m.Seek(ctx, "read", 0, 0) }},
+	"Marshaler.SeekPartitions": {after: ErrTerminated, call: func(s *fixture, ctx context.Context) any {
+		_, err := s.m.SeekPartitions(ctx, "read", map[int32]int64{0: 0})
+		return err
+	}},
 	"Marshaler.State":      {after: 0, call: func(s *fixture, _ context.Context) any { return len(s.m.State().Instances) }},
 	"Marshaler.Terminate":  {needsOwnFixture: true, limit: callLimit, call: func(s *fixture, _ context.Context) any { s.m.Terminate(); return noResult() }},
 	"Marshaler.Terminated": {after: true, call: func(s *fixture, _ context.Context) any { return s.m.Terminated() }},

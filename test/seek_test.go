@@ -84,6 +84,29 @@ func TestSeekOfAnotherMembersPartitionRestartsItUnderTheSameOwner(t *testing.T) 
 	})
 }
 
+func TestSeekPartitionsMovesTheOthersIfOneFails(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		m := b.marshaler("tool")
+		failed, err := m.SeekPartitions(within(t, patience), "t", map[int32]int64{0: 3, 1: 11, 2: sarama.OffsetNewest, 9: 0})
+		require.ErrorIs(t, err, kafka.ErrOutOfRange)
+		assert.Len(t, failed, 2)
+		assert.ErrorContains(t, failed[1], "valid offsets are 0 to 10, not 11")
+		assert.ErrorContains(t, failed[9], "the topic has 4 partitions")
+		b.WaitCommitted("t", 0, 3)
+		b.WaitCommitted("t", 2, 10)
+
+		for _, offsets := range []map[int32]int64{nil, {0: 5, 1: 7}} {
+			failed, err = m.SeekPartitions(within(t, patience), "t", offsets)
+			require.NoError(t, err)
+			assert.Nil(t, failed)
+		}
+		b.WaitCommitted("t", 0, 5)
+		b.WaitCommitted("t", 1, 7)
+	})
+}
+
 func TestSeekOfAnUnownedPartitionSetsWhereTheNextOwnerStarts(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)

@@ -57,25 +57,19 @@ func (s *Seek) SubmitTo(instance lease.InstanceID) bool {
 	return true
 }
 
-type batchKey struct{}
-
-// WithBatch returns a context with which Marshaler.Seek carries out a batch of seeks in its topic, in place of
-// the one that its arguments name. It is for "marshal seek". [Seek.Outcome] has the result of each.
-func WithBatch(ctx context.Context, batch []*Seek) context.Context {
-	return context.WithValue(ctx, batchKey{}, batch)
-}
-
-// BatchOr returns the batch of WithBatch, or else only s.
-func BatchOr(ctx context.Context, s *Seek) []*Seek {
-	if batch, ok := ctx.Value(batchKey{}).([]*Seek); ok {
-		return batch
+// Outcomes returns the errors of single seeks by partition, given that of their batch. One is an
+// *UnconfirmedError if its seek may still take effect, and an *UncommittedError if Kafka's offset may be the old one.
+func Outcomes(batch []*Seek, err error) map[int32]error {
+	failed := map[int32]error{}
+	for _, s := range batch {
+		if err := s.outcome(err); err != nil {
+			failed[s.Key.Partition] = err
+		}
 	}
-	return []*Seek{s}
+	return failed
 }
 
-// Outcome returns the error of one seek, given that of its batch. It wraps problems.ErrSeekUnconfirmed if the
-// seek may still take effect, and problems.ErrSeekUncommitted if Kafka's offset may be the old one.
-func (s *Seek) Outcome(batch error) error {
+func (s *Seek) outcome(batch error) error {
 	if s.Err != nil {
 		return fmt.Errorf("marshal: seek %s: %w", problems.KeyName(s.Key), s.Err)
 	}

@@ -1,7 +1,6 @@
 package marshal
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,6 +32,7 @@ import (
 // that its Marshalers belong to. It is safe for concurrent use.
 type KafkaCluster struct {
 	name     string
+	group    string // the one that the process has dialed for, or "" if that is unknown
 	settings settings
 	clock    clock.Clock
 	client   *kafka.Client
@@ -52,11 +52,15 @@ type KafkaCluster struct {
 // Dial is like [DialContext] with a timeout of 30 s, or the sarama configuration's Net.DialTimeout
 // if that is longer. With [WithAllGroups], the timeout does not end a search for groups that advances.
 func Dial(name string, brokers []string, options ...Option) (*KafkaCluster, error) {
+	return dialWithTimeout(context.Background(), name, brokers, options)
+}
+
+func dialWithTimeout(ctx context.Context, name string, brokers []string, options []Option) (*KafkaCluster, error) {
 	set, err := newSettings(options)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := coordlog.WithIdleLimit(context.Background(), set.dialTimeout)
+	ctx, cancel := coordlog.WithIdleLimit(ctx, set.dialTimeout)
 	defer cancel()
 	return DialContext(ctx, name, brokers, options...)
 }
@@ -101,10 +105,9 @@ func DialContext(ctx context.Context, name string, brokers []string, options ...
 	if err != nil {
 		return nil, fmt.Errorf("marshal: %w", err)
 	}
-	set.group = cmp.Or(set.group, kafka.GroupOf(ctx))
 	set.sarama = nil // the client has a copy; printing a cluster must not reveal a password
 	c := &KafkaCluster{
-		name: name, settings: set, clock: clock.New(), client: client,
+		name: name, group: kafka.GroupOf(ctx), settings: set, clock: clock.New(), client: client,
 		marshalers: map[*Marshaler]struct{}{}, closed: make(chan struct{}),
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
@@ -390,7 +393,7 @@ func (c *KafkaCluster) newShardReader(shard int32) *coordlog.Reader {
 // ensureTopic creates or validates the coordination topic. seen is as in kafka.TopicSpec.
 func (c *KafkaCluster) ensureTopic(ctx context.Context, seen map[string]kafka.Topic) (kafka.Topic, error) {
 	topic, warnings, err := c.client.EnsureTopic(ctx, kafka.TopicSpec{
-		Name: c.settings.topic, Partitions: shards, Retention: logRetention, MayCreate: c.settings.createsTopic, Group: c.settings.group, Seen: seen,
+		Name: c.settings.topic, Partitions: shards, Retention: logRetention, MayCreate: c.settings.createsTopic, Group: c.group, Seen: seen,
 	}, func(t kafka.Topic) error { return inspection.CheckExpandable(ctx, len(t.Partitions), c.newShardReader) })
 	// Only Dial passes seen. A running worker tries again after an error, so it leaves the warnings
 	// to the attempt that succeeds.

@@ -31,8 +31,15 @@ func (t *tool) withAdmin(ctx context.Context, use func(context.Context, *marshal
 // adminError rewords an error of the Admin API for the terminal.
 func adminError(err error) error {
 	text := strings.ReplaceAll(strings.TrimPrefix(err.Error(), "marshal: "), "\n", "; ")
-	return errors.New(printable(strings.ReplaceAll(text, context.DeadlineExceeded.Error(), "-timeout has expired")))
+	reworded := errors.New(printable(strings.ReplaceAll(text, context.DeadlineExceeded.Error(), "-timeout has expired")))
+	if errors.Is(err, context.DeadlineExceeded) || errors.As(err, new(timeoutError)) {
+		return timeoutError{reworded}
+	}
+	return reworded
 }
+
+// timeoutError is an error that already names -timeout as its cause.
+type timeoutError struct{ error }
 
 // queryError is like adminError, and selects the exit code of a failed query.
 func queryError(err error) error {

@@ -38,7 +38,7 @@ type tool struct {
 	sarama         *sarama.Config
 	dialTime       time.Duration // how long withAdmin took to connect
 	noted          sync.Once     // see noteUnreachable
-	troubled       atomic.Bool   // a request was overdue, or the library has reported trouble
+	troubled       atomic.Bool   // a request was overdue, or the library has returned a coordlog.Failure
 }
 
 // aboutSearchLimit ends the help text of -timeout.
@@ -111,7 +111,6 @@ func (t *tool) json() bool { return *t.output == "json" }
 func (t *tool) logger() *logrus.Logger {
 	log := logrus.New()
 	log.Out, log.Formatter = t.stderr, &logrus.TextFormatter{DisableColors: true, FullTimestamp: true}
-	log.AddHook(troubleHook{&t.troubled})
 	if !*t.verbose {
 		log.Out = io.Discard
 		log.AddHook(warningHook(t.noteUnreachable))

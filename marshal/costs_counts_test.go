@@ -53,10 +53,12 @@ func TestRequestsAndConnectionsDoNotGrowWithThePartitions(t *testing.T) {
 }
 
 // seek runs marshal seek over a distant link, and returns all of its output.
-func (r *costRun) seek(flags string) (code int, out string) {
+func (r *costRun) seek(flags string) (code int, out string) { return r.seekGroup(testenv.Group, flags) }
+
+func (r *costRun) seekGroup(group, flags string) (code int, out string) {
 	var stdout, stderr bytes.Buffer
 	ctx := context.WithValue(r.t.Context(), networkKey{}, linkedNetwork{Link: r.link})
-	line := fmt.Sprintf("seek -group %s -topic t -brokers %s %s", testenv.Group, r.Addrs()[0], flags)
+	line := fmt.Sprintf("seek -group %s -topic t -brokers %s %s", group, r.Addrs()[0], flags)
 	return run(ctx, strings.Fields(line), &stdout, &stderr), stdout.String() + stderr.String()
 }
 
@@ -78,6 +80,36 @@ func TestSeekThatRunsOutOfTimeSaysSoAndBlamesNoBroker(t *testing.T) {
 			_, out := r.seek("-latest")
 			assert.Contains(t, out, silent.Name()+" at 127.0.0.1", "a broker that is silent is named")
 			assert.NotContains(t, out, "raise -timeout")
+		}
+	})
+}
+
+func TestSeekAdvisesALongerTimeoutWhateverTheGroupIsCalled(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		r := newCostRun(t, 1, time.Millisecond)
+		r.worker()
+		r.Faults().Add(testutil.Fault{Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.DelayRequests, Delay: 1500 * time.Millisecond})
+		_, out := r.seekGroup("payment-timeouts", "-latest -timeout 1s -force")
+		assert.Regexp(t, "(?s)joining group payment-timeouts: .*raise -timeout\n$", out)
+	})
+}
+
+func TestSeekAdvisesNoLongerTimeoutWheneverFetchesStopBeingAnswered(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		r := newCostRun(t, 1, distant)
+		m, _ := r.worker()
+		m.Terminate()
+		for answered := distant / 2; ; answered += distant {
+			silence := time.AfterFunc(answered, func() {
+				r.Faults().Add(testutil.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Do: testutil.DelayRequests})
+			})
+			code, out := r.seek("-latest")
+			silence.Stop()
+			r.Faults().Clear()
+			if code == 0 {
+				break
+			}
+			assert.NotContains(t, out, "raise -timeout", "silent after %v", answered)
 		}
 	})
 }

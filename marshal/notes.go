@@ -7,12 +7,10 @@ import (
 	"net"
 	"strings"
 	"sync"
-	"sync/atomic"
 
 	"github.com/IBM/sarama"
 	"github.com/sirupsen/logrus"
 
-	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/neterr"
@@ -48,18 +46,6 @@ func (t *tool) noteUnreachable(reason error) {
 		return
 	}
 	t.noted.Do(func() { t.notef("%v%s (retrying; -timeout is %v)", reason, advice, *t.timeout) })
-}
-
-// troubleHook is a logrus hook that notes whether the library has warned of a Trouble event.
-type troubleHook struct{ seen *atomic.Bool }
-
-func (troubleHook) Levels() []logrus.Level { return []logrus.Level{logrus.WarnLevel} }
-
-func (h troubleHook) Fire(e *logrus.Entry) error {
-	if e.Data["event"] == marshal.Trouble.String() {
-		h.seen.Store(true)
-	}
-	return nil
 }
 
 // warningHook is a logrus hook that receives the errors of the library's warnings.

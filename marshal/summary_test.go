@@ -2,14 +2,13 @@ package main
 
 import (
 	"errors"
-	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/kafka-marshal/marshal/internal/problems"
+	"github.com/kafka-marshal/marshal/internal/consume/seeks"
 )
 
 func TestSeekWithoutGroupReadACLReportsPartialSuccess(t *testing.T) {
@@ -39,7 +38,7 @@ func TestSeekWithoutGroupReadACLReportsPartialSuccess(t *testing.T) {
 
 func TestSeekSummaryCountsEachOutcome(t *testing.T) {
 	var partitions []moved
-	for _, err := range []error{nil, errors.New("refused"), problems.ErrSeekUnconfirmed, fmt.Errorf("marshal: %w: denied", problems.ErrSeekUncommitted)} {
+	for _, err := range []error{nil, errors.New("refused"), &seeks.UnconfirmedError{}, &seeks.UncommittedError{Cause: errors.New("denied")}} {
 		partitions = append(partitions, moved{Outcome: outcomeOf(err), err: err})
 	}
 	require.NoError(t, seekError(partitions[:1]))

@@ -96,23 +96,23 @@ type UnconfirmedError struct {
 
 func (e *UnconfirmedError) Error() string {
 	var open problems.PartitionErrors
-	cause := fmt.Errorf("%w: %w", problems.ErrSeekUnconfirmed, e.Cause)
+	cause := fmt.Errorf("not confirmed, but may still take effect: %w", e.Cause)
 	for _, s := range e.Open {
 		open.Add(s.Key.Topic, s.Key.Partition, cause)
 	}
 	return open.Wrap("marshal: seek").Error()
 }
 
-func (e *UnconfirmedError) Unwrap() []error { return []error{problems.ErrSeekUnconfirmed, e.Cause} }
+func (e *UnconfirmedError) Unwrap() error { return e.Cause }
 
 // UncommittedError means that seeks have taken effect, but were not copied to Kafka's offsets.
 type UncommittedError struct{ Cause error }
 
 func (e *UncommittedError) Error() string {
-	return fmt.Sprintf("marshal: %v: %v", problems.ErrSeekUncommitted, e.Cause)
+	return "marshal: the seek took effect, but committing the offsets to Kafka failed: " + e.Cause.Error()
 }
 
-func (e *UncommittedError) Unwrap() []error { return []error{problems.ErrSeekUncommitted, e.Cause} }
+func (e *UncommittedError) Unwrap() error { return e.Cause }
 
 // Failures returns one error for the seeks that have failed, or nil.
 func Failures(batch []*Seek) error {

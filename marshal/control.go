@@ -62,7 +62,7 @@ With -o json, the output is one object. "action", "group", "topic", "partition",
   "in_effect"   the members concerned obey it
   "partitions"  what it applies to, with the current owner in "client"; "stays" says why a drain
                 cannot move a partition
-  "too_old"     the members that cannot obey it
+  "too_old"     the members whose release is too old for commands
   "awaited"     the members that have not confirmed it
   "notes"       limits and warnings
   "error"       why it failed

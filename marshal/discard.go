@@ -37,8 +37,9 @@ With -json, the output is one object. "group", "by", "reason" and "dry_run" repe
   "notes"      what can make the dead letters show as waiting again
   "error"
 
-Exit code 0: success, even if no dead letter matched, 1: a name does not exist, or some dead letters
-were not discarded, 2: usage error, 3: the brokers or a topic could not be read or written.
+Exit code 0: success, even if no dead letter matched, 1: a name does not exist, a member is too old, or
+some dead letters were not discarded,
+2: usage error, 3: the brokers or a topic could not be read or written.
 `
 
 // discardReport is the JSON output of marshal discard.
@@ -105,7 +106,7 @@ func (t *letterTool) discardFailure(ctx context.Context, r *discardReport, err e
 	case err == nil:
 		return fmt.Errorf("could not discard %s of an unfinished replay; let it finish, or end it for one message with marshal skip",
 			count(r.Replaying, "dead letter"))
-	case r.Discarded > 0, missing, errors.Is(err, deadletters.ErrNoTopic), errors.Is(err, ctl.ErrScattered):
+	case r.Discarded > 0, missing, errors.Is(err, deadletters.ErrNoTopic), errors.Is(err, ctl.ErrScattered), errors.Is(err, marshal.ErrMemberTooOld):
 		return t.explain(ctx, err)
 	}
 	return &unreadableError{t.explain(ctx, err)}

@@ -59,7 +59,7 @@ With -json, the output is one object. "group", "by", "reason" and "dry_run" repe
   "notes", "error"
 
 Exit code 0: every message was delivered, even if it failed again, or was left out by a flag,
-1: a name or the offset does not exist, an owner is too old, or some messages were not delivered,
+1: a name or the offset does not exist, a member is too old, or some messages were not delivered,
 including possibly superseded ones, 2: usage error,
 3: the brokers or a topic could not be read or written.
 `

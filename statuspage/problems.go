@@ -113,7 +113,7 @@ func pauses(s *marshal.GroupState) (problems []marshal.Problem) {
 func unreportedDrains(s *marshal.GroupState) (problems []marshal.Problem) {
 	reported := map[string]bool{}
 	for _, p := range s.Problems {
-		if p.Code == "drained" || p.Code == "drain_ignored" {
+		if p.Code == "drained" {
 			reported[p.Client] = true
 		}
 	}

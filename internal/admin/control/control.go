@@ -25,7 +25,6 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
-	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 const (
@@ -94,10 +93,11 @@ func (c *Command) Check(log *history.Log, planner *policy.Planner, keys []lease.
 		c.Result.Partitions = append(c.Result.Partitions, Partition{Topic: k.Topic, Partition: k.Partition})
 	}
 	e := c.evaluate(log, planner, now)
-	switch {
-	case len(e.TooOld) > 0:
-		return e, c.tooOld("nothing was changed")
-	case !e.Done() && !log.Extension().Controls().Fits(c.Control):
+	if old, err := checkLevels(log.World(), c.Control.Verb(), now); err != nil {
+		c.Result.TooOld, c.Result.InEffect = old, false
+		return e, err
+	}
+	if !e.Done() && !log.Extension().Controls().Fits(c.Control) {
 		return e, errors.New("marshal: the group has reached its limit of pauses, drains and skips; resume or undrain some first")
 	}
 	return e, nil
@@ -167,8 +167,6 @@ func (c *Command) step(v View) error {
 		}
 	case !e.Recorded:
 		return fmt.Errorf("marshal: a later command has undone the %s; marshal log shows who gave it", c.Control.Verb())
-	case len(e.TooOld) > 0:
-		return c.tooOld("it is recorded, but not in effect")
 	}
 	return nil
 }
@@ -183,7 +181,7 @@ func (c *Command) evaluate(log *history.Log, planner *policy.Planner, now time.T
 	} else if c.replayed && e.Passed && !c.sent.IsZero() { // such a skip is not among the recent commands
 		c.Result.Changed = true
 	}
-	c.Result.InEffect, c.Result.TooOld = e.Done(), diagnose.Clients(w, e.TooOld)
+	c.Result.InEffect = e.Done()
 	if c.Result.Changed {
 		c.Result.Awaited = diagnose.Clients(w, e.Awaited)
 	}
@@ -206,11 +204,6 @@ func (c *Command) evaluate(log *history.Log, planner *policy.Planner, now time.T
 		}
 	}
 	return e
-}
-
-func (c *Command) tooOld(outcome string) error {
-	return fmt.Errorf("marshal: %w a %s: %s; %s. Upgrade or stop those workers",
-		sentinel.ErrMemberTooOld, c.Control.Verb(), problems.Printable(strings.Join(c.Result.TooOld, ", ")), outcome)
 }
 
 // ObtainSnapshot joins and leaves a group whose history is truncated, which makes a running member

@@ -21,8 +21,6 @@ import (
 const (
 	owner    = 1 // the instance that owns t/0
 	operator = 2
-	// controlLevel is the feature level from which members obey commands.
-	controlLevel = 4
 )
 
 var key = lease.Key{Topic: "t"}
@@ -40,7 +38,7 @@ type fakeGroup struct {
 
 func newGroup(ownerIsOld bool) *fakeGroup {
 	g := &fakeGroup{log: history.NewLog(history.Base{World: lease.NewWorld(lease.TopicID{})}), seq: map[byte]uint64{}}
-	join := lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: "owner", TTL: lease.MaxTTL, MaxVersion: controlLevel}}
+	join := lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: "owner", TTL: lease.MaxTTL, MaxVersion: extension.Level}}
 	if ownerIsOld {
 		join.Join.MaxVersion = lease.WireVersion
 	}
@@ -65,7 +63,7 @@ func (g *fakeGroup) Join(ctx context.Context, client string) (Member, error) {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
-	g.write(operator, lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: client, TTL: lease.MaxTTL, MaxVersion: controlLevel}})
+	g.write(operator, lease.Record{Kind: lease.KindJoin, Join: lease.Join{Client: client, TTL: lease.MaxTTL, MaxVersion: extension.Level}})
 	return g, nil
 }
 

@@ -22,13 +22,17 @@ type Discard struct {
 	Group   Group
 	Records []*extension.Discard
 
-	Discarded int // the dead letters whose records have been read back
+	Discarded int      // the dead letters whose records have been read back
+	TooOld    []string // client IDs
 	Notes     []string
 }
 
 // Check evaluates the discard against the group's state in log. It returns an error if the group
 // could not record it, and notes what could undo it.
-func (d *Discard) Check(log *history.Log) error {
+func (d *Discard) Check(log *history.Log, now time.Time) (err error) {
+	if d.TooOld, err = checkLevels(log.World(), "discard", now); err != nil {
+		return err
+	}
 	fits, displaces := log.Extension().Replays().RoomFor(d.Records)
 	if !fits {
 		return fmt.Errorf("marshal: %w", ErrScattered)

@@ -3,9 +3,14 @@ package control
 import (
 	"fmt"
 	"slices"
+	"strings"
+	"time"
 
+	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // OldMembers returns the running members below extension.MinLevel. A group can neither refuse nor evict them,
@@ -28,6 +33,27 @@ func OldMembers(w *lease.World, running func(*lease.Instance) bool) (old []*leas
 		}
 	}
 	return slices.DeleteFunc(old, func(in *lease.Instance) bool { return in.Renewed < upgraded || !running(in) })
+}
+
+// checkLevels refuses a command if a running worker is below extension.MinLevel, and returns the client IDs of
+// those workers. Unlike OldMembers, it counts one that may have been killed until its lease has expired.
+func checkLevels(w *lease.World, verb string, now time.Time) (clients []string, err error) {
+	var old []lease.InstanceID
+	for in := range w.Instances() {
+		if in.Status == lease.Alive && in.MaxVersion < extension.MinLevel && !IsCommand(in.Client) && !diagnose.Expired(in, now) {
+			old = append(old, in.ID)
+		}
+	}
+	if len(old) == 0 {
+		return nil, nil
+	}
+	article := "a"
+	if verb == "undrain" {
+		article = "an"
+	}
+	clients = diagnose.Clients(w, old)
+	return clients, fmt.Errorf("marshal: %w %s %s: %s; nothing was changed. Upgrade or stop those workers",
+		sentinel.ErrMemberTooOld, article, verb, problems.Printable(strings.Join(clients, ", ")))
 }
 
 // DescribeOldMember returns the report about a member that OldMembers has returned.

@@ -15,8 +15,6 @@ func Obstacles(p control.ReplayProgress) (notes []string) {
 	for _, w := range p.Waiting {
 		var cause string
 		switch {
-		case w.TooOld:
-			cause = "an upgrade of " + problems.Printable(w.Client) + ", which is too old to replay"
 		case w.Paused:
 			cause = "the end of a pause"
 		case w.Client == "":

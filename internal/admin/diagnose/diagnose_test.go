@@ -24,10 +24,9 @@ var (
 type groupBuilder struct {
 	Partition
 	Reports
-	w     *lease.World
-	now   time.Time
-	level uint8
-	ext   extension.State
+	w   *lease.World
+	now time.Time
+	ext extension.State
 }
 
 func (s *groupBuilder) write(id lease.InstanceID, r lease.Record) {
@@ -42,7 +41,7 @@ func (s *groupBuilder) join(client string, interest lease.Interest, keys ...leas
 	}
 	id := lease.InstanceID{byte(s.w.Last() + 2)}
 	s.write(id, lease.Record{Kind: lease.KindJoin, Seq: 1, Join: lease.Join{
-		Client: client, Host: "host", TTL: 10 * time.Second, MaxVersion: s.level, Interests: []lease.Interest{interest},
+		Client: client, Host: "host", TTL: 10 * time.Second, MaxVersion: extension.Level, Interests: []lease.Interest{interest},
 	}})
 	s.write(id, lease.Record{Kind: lease.KindClaim, Claim: lease.Claim{Keys: keys}})
 	return id
@@ -96,7 +95,7 @@ func TestFlagOfASuggestedCommandIsQuotedForAShell(t *testing.T) {
 }
 
 func TestPartitionPassedBackToItsOwnerIsAlsoReportedAsBehind(t *testing.T) {
-	s := &groupBuilder{Partition: Partition{Key: first, Next: 5, End: 100}, w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0), level: extension.Level}
+	s := &groupBuilder{Partition: Partition{Key: first, Next: 5, End: 100}, w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0)}
 	reporting("passed_back", "")(s)
 	var codes []string
 	for _, p := range NewGroup("g", s.w, s.Reports, policy.Compute(s.w), s.now).Partition(s.Partition) {

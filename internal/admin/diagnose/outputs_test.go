@@ -50,7 +50,7 @@ func TestOutputFailuresAreReportedOncePerTopicUnlessAMessageIsAtFault(t *testing
 		"no room for the name":               {refused(code+long, "x", 1), refused(code+long, "x", 1), `output_failing /-1 outputs have .*\n`},
 		"a stalled transaction":              {stalled, stalled, `output_failing /-1 outputs have .*\n`},
 	} {
-		s := &groupBuilder{w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0), level: extension.Level}
+		s := &groupBuilder{w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0)}
 		s.join("a", lease.Interest{}, first)
 		s.join("b", lease.Interest{}, second)
 		s.Conditions = map[lease.Key]Condition{first: c.first, second: c.second}

@@ -143,18 +143,11 @@ func (g *Group) pauseOf(k lease.Key) (request Request, scope lease.Key, paused b
 	return request, k, paused
 }
 
-// pause reports a group-wide pause of a partition. owner may be nil.
-func (g *Group) pause(k lease.Key, owner *lease.Instance) Problem {
+// pause reports a group-wide pause of a partition.
+func (g *Group) pause(k lease.Key) Problem {
 	request, scope, paused := g.pauseOf(k)
-	switch {
-	case !paused:
+	if !paused {
 		return Problem{}
-	case owner != nil && !extension.Supports(g.w, owner.ID):
-		return Problem{
-			Code: "pause_ignored", Severity: Error,
-			Text:   fmt.Sprintf("paused %s, but %s is too old to obey and consumes it", g.attribution(request), owner.Client),
-			Advice: "Upgrade or stop that worker.",
-		}
 	}
 	return Problem{
 		Code: "paused", Severity: Info, Text: "paused " + g.attribution(request),
@@ -168,12 +161,8 @@ func (g *Group) drain(in *lease.Instance) Problem {
 	if !drained {
 		return Problem{}
 	}
-	p := Problem{
+	return Problem{
 		Code: "drained", Severity: Info, Text: in.Client + " was drained " + g.attribution(request),
 		Advice: "Undrain it when it should take partitions again.", Command: MemberCommand("undrain", g.name, in.Client),
 	}
-	if !extension.Supports(g.w, in.ID) {
-		return Problem{Code: "drain_ignored", Severity: Error, Text: p.Text + ", but is too old to obey", Advice: "Upgrade or stop that worker."}
-	}
-	return p
 }

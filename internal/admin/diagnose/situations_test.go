@@ -243,16 +243,10 @@ func situations() []situation {
 			info paused: paused by ops 0s ago (outage)
 			Resume it when the pause is no longer needed.
 			marshal resume -group 'my group' -topic orders -partition 0`},
-		{"paused under an old owner", func(s *groupBuilder) { s.level = 2; s.owner(); s.pause(first) }, `
-			error pause_ignored: paused by ops 0s ago (outage), but a is too old to obey and consumes it
-			Upgrade or stop that worker.`},
 		{"drained", func(s *groupBuilder) { s.owner(); s.drain() }, `
 			info drained: a was drained by ops 0s ago
 			Undrain it when it should take partitions again.
 			marshal undrain -group 'my group' -client a`},
-		{"drained but old", func(s *groupBuilder) { s.level = 2; s.owner(); s.drain() }, `
-			error drain_ignored: a was drained by ops 0s ago, but is too old to obey
-			Upgrade or stop that worker.`},
 		{"a successor just after a kill", func(s *groupBuilder) { s.owner(); s.wait(1); s.join("b", plain) }, `
 			info idle_member: b owns nothing yet: it waits for a to hand partitions over
 			Wait. If a has stopped and stays silent, its lease expires in 9s.`},
@@ -459,7 +453,7 @@ func situations() []situation {
 func TestEachGroupStateGetsTheExpectedProblemsAndAdvice(t *testing.T) {
 	for _, c := range situations() {
 		t.Run(c.name, func(t *testing.T) {
-			s := &groupBuilder{Partition: Partition{Key: first, Next: 5, End: 100}, w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0), level: extension.Level}
+			s := &groupBuilder{Partition: Partition{Key: first, Next: 5, End: 100}, w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0)}
 			c.build(s)
 			g := NewGroup("my group", s.w, s.Reports, new(policy.Planner).PlanWith(s.w, &s.ext), s.now)
 			partitions := []Partition{s.Partition}

@@ -19,9 +19,6 @@ type surplusRanges struct {
 	since         int64 // every instance that joined at or after this offset keeps the surplus
 }
 
-// IsSurplus reports whether earlier releases have dropped the recorded ranges of a partition.
-func (s *State) IsSurplus(key lease.Key) bool { return s.surplus.get(key).ranges != "" }
-
 func (t *surplusRanges) clone() surplusRanges { return surplusRanges{t.finishedTable.clone(), t.since} }
 
 // keptBy reports whether an instance is known to keep the surplus.

@@ -54,8 +54,8 @@ func TestEachKindOfRecordKeepsReplacesOrDropsSurplusFinishedRanges(t *testing.T)
 			before := g.Clone()
 			test.do(g)
 			assert.Equal(t, test.want, g.Finished(key, topicID), name)
-			assert.Equal(t, test.want == "r", g.IsSurplus(key), name)
-			assert.True(t, before.IsSurplus(key), name)
+			assert.Equal(t, test.want == "r", g.surplus.get(key).ranges != "", name)
+			assert.NotEmpty(t, before.surplus.get(key).ranges, name)
 		}
 	}
 }

@@ -94,7 +94,7 @@ func TestParseReadsPasswordsInEveryFileEncoding(t *testing.T) {
 	}
 }
 
-// The first release of the marshal command accepted these values, which Java cannot use.
+// People paste logins without escaping them, and copy whole lines from .env files and JAAS files.
 func TestParseAcceptsJAASValuesThatJavaCannotUse(t *testing.T) {
 	for line, want := range map[string]string{
 		module + `username="CORP\user" password="a\z";`:                     `CORP\user a\z`,

@@ -66,9 +66,10 @@ func parseJAAS(text string) (map[string]string, error) {
 	return nil, errors.New("too many options")
 }
 
-// looseJAAS reads a value that Java cannot use, as the first release of the marshal command did: it
-// finds each name="value", whose only escapes are \" and \\. It returns nil if an option is repeated
-// or would be left out.
+// looseJAAS reads a value that Java cannot use, but that people type: a Windows login such as "CORP\nina", a
+// password whose backslash is not doubled twice, the quotes of a .env file around the value, or a whole section
+// of a JAAS file. It finds each name="value", whose only escapes are \" and \\. It returns nil if an option is
+// repeated or would be left out.
 func looseJAAS(text string) map[string]string {
 	found := looseOption.FindAllStringSubmatch(text, maxJAASOptions)
 	options, unread := map[string]string{}, strings.Count(text, "=")

@@ -10,7 +10,6 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/admin/control"
-	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
@@ -141,7 +140,7 @@ func (n *membershipNotices) emitLeaseState() {
 		return
 	}
 	e := Event{Kind: HandOutSuspended, Client: m.clientID, Err: m.lastError(), Text: "delivery is suspended: the lease was not confirmed in time"}
-	e.Text += problems.ExplainSuspension(e.Err, m.cluster.settings.topic, m.groupID, m.cluster.settings.ttl) + clock.Starvation()
+	e.Text += explainSuspension(e.Err, m.cluster.settings.topic, m.groupID, m.cluster.settings.ttl) + starvation()
 	m.emit(logrus.WarnLevel, e)
 }
 

@@ -1,8 +1,6 @@
 package clock
 
 import (
-	"fmt"
-	"runtime"
 	"runtime/metrics"
 )
 
@@ -14,13 +12,4 @@ func Runnable() int {
 		return 0
 	}
 	return int(sample[0].Value.Uint64())
-}
-
-// Starvation returns a remark for a log line about a missed deadline if far more goroutines are
-// runnable than there are CPUs, and otherwise "".
-func Starvation() string {
-	if n, cpus := Runnable(), runtime.GOMAXPROCS(0); n > 16*cpus {
-		return fmt.Sprintf("; the cause may be CPU starvation: %d goroutines are waiting to run, and GOMAXPROCS is %d", n, cpus)
-	}
-	return ""
 }

@@ -25,13 +25,3 @@ func Notify(kick chan struct{}) {
 
 // Never is a duration that no timer reaches.
 const Never = time.Duration(1<<63 - 1)
-
-// WithEarlierDeadline shortens ctx's remaining time by a tenth, at most a second, to leave time for
-// a final record.
-func WithEarlierDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
-	end, ok := ctx.Deadline()
-	if !ok {
-		return context.WithCancel(ctx)
-	}
-	return context.WithDeadline(ctx, end.Add(-min(time.Until(end)/10, time.Second)))
-}

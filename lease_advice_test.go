@@ -1,4 +1,4 @@
-package problems
+package marshal
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 )
 
 func TestLeaseExpiryMessageSuspectsABrokerOnlyIfTheCauseIsUnknown(t *testing.T) {
-	explain := func(err error, ttl time.Duration) string { return ExplainSuspension(err, "log", "g", ttl) }
+	explain := func(err error, ttl time.Duration) string { return explainSuspension(err, "log", "g", ttl) }
 	assert.Regexp(t, fmt.Sprintf(`^; no heartbeat .* log/%d .* 10s lease.* may be down.*follower.*WithLease, up to 30s`, lease.ShardOf("g")), explain(nil, 10*time.Second))
 	assert.Regexp(t, `^: context deadline exceeded; no heartbeat`, explain(context.DeadlineExceeded, 10*time.Second))
 	assert.Contains(t, explain(nil, lease.MaxTTL), "allows no longer lease")

@@ -231,7 +231,7 @@ func (c *KafkaCluster) NewMarshalerContext(ctx context.Context, clientID, groupI
 	if err := m.join(ctx); err != nil {
 		short, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
-		return nil, errors.Join(fmt.Errorf("marshal: joining group %s: %w", problems.Printable(groupID), err), m.Close(short))
+		return nil, errors.Join(fmt.Errorf("marshal: joining group %s: %w", lease.Printable(groupID), err), m.Close(short))
 	}
 	return m, nil
 }

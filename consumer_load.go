@@ -9,7 +9,6 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
@@ -108,7 +107,7 @@ func (r *loadReporter) reportFallback(plan *policy.Plan) {
 	c, text := r.consumer, ""
 	for _, f := range plan.LoadFallbacks() {
 		if slices.ContainsFunc(f.Topics, c.topicSet.Subscribes) {
-			text = problems.Printable(f.Text)
+			text = lease.Printable(f.Text)
 		}
 	}
 	switch text {

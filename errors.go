@@ -74,7 +74,7 @@ type ClaimedError struct {
 
 func (e *ClaimedError) Error() string {
 	return fmt.Sprintf("marshal: %s is claimed by %s (%s) with epoch %d",
-		problems.KeyName(lease.Key{Topic: e.Topic, Partition: e.Partition}), problems.Printable(e.HolderClient), e.HolderInstance, e.HolderEpoch)
+		problems.KeyName(lease.Key{Topic: e.Topic, Partition: e.Partition}), lease.Printable(e.HolderClient), e.HolderInstance, e.HolderEpoch)
 }
 
 // PartitionError reports a problem with one partition, such as an unreadable batch, an offset out

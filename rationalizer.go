@@ -142,7 +142,7 @@ func (g *group) Applied(e *coordlog.Entry, rec *lease.Record, events []lease.Eve
 func (g *group) forgedReason(rec *lease.Record) string {
 	for _, m := range g.members {
 		if m.instance == rec.Instance && m.member != nil && !m.hasLeft && rec.Seq > m.member.Seq() {
-			return fmt.Sprintf("names this process (%s) as its author but was written elsewhere; applied anyway", problems.Printable(m.clientID))
+			return fmt.Sprintf("names this process (%s) as its author but was written elsewhere; applied anyway", lease.Printable(m.clientID))
 		}
 	}
 	return ""

@@ -5,9 +5,10 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
@@ -197,14 +198,10 @@ func (r *groupRow) view() rowView {
 
 // inParallel calls use for the rows in order, a few at a time.
 func inParallel(rows []*groupRow, use func(*groupRow)) {
-	var wg sync.WaitGroup
-	turns := make(chan struct{}, parallelSummaries)
+	var calls errgroup.Group
+	calls.SetLimit(parallelSummaries)
 	for _, r := range rows {
-		turns <- struct{}{}
-		wg.Go(func() {
-			defer func() { <-turns }()
-			use(r)
-		})
+		calls.Go(func() error { use(r); return nil })
 	}
-	wg.Wait()
+	_ = calls.Wait() // no call returns an error
 }

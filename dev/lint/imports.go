@@ -19,7 +19,7 @@ type layer int
 const (
 	baseLayer    layer = iota // small helpers that every package may import
 	pureLayer                 // deterministic logic
-	edgeLayer                 // I/O and encoding, without logging
+	edgeLayer                 // I/O, clocks and encoding, without logging
 	runtimeLayer              // internal packages with goroutines and timers
 	rootLayer                 // the public API
 	userLayer                 // commands, examples and test tools
@@ -65,7 +65,7 @@ var layout = map[string]placement{
 	"internal/forwarding": {layer: baseLayer},
 	"internal/typed":      {layer: baseLayer},
 	"internal/window":     {layer: pureLayer},
-	"internal/clock":      {layer: runtimeLayer, only: internal("instant")},
+	"internal/clock":      {layer: edgeLayer, only: internal("instant")},
 	"internal/event":      {layer: runtimeLayer, only: internal("clock", "event")},
 	"internal/problems":   {layer: runtimeLayer, only: internal("kafka", "protocol/lease")},
 

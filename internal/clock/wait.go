@@ -5,13 +5,15 @@ import (
 	"time"
 )
 
-// Sleep waits until d has passed or ctx is done.
-func Sleep(ctx context.Context, d time.Duration) {
+// Sleep waits until d has passed or ctx is done, and reports whether d has passed.
+func Sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
 	case <-t.C:
+		return true
 	case <-ctx.Done():
+		return false
 	}
 }
 

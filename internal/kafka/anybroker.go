@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
 )
 
 // headStart is how long the first address is tried alone. It doubles for each further address.
@@ -167,7 +169,7 @@ func (p *pool) acquireWithRetry(ctx context.Context, want need, results chan<- a
 				p.release(r.conn)
 			}
 		}
-		if r.conn != nil || sleep(ctx, dialBackoffMin) != nil {
+		if r.conn != nil || !clock.Sleep(ctx, dialBackoffMin) {
 			return
 		}
 	}

@@ -5,6 +5,8 @@ import (
 	"context"
 	"math/rand/v2"
 	"time"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
 )
 
 // Backoff produces exponentially growing delays with jitter. The zero value is ready to use.
@@ -30,15 +32,9 @@ func (b *Backoff) Next() time.Duration {
 func (b *Backoff) Reset() { b.ceiling = 0 }
 
 // Wait sleeps for the next delay. It returns ctx's error if ctx ends first.
-func (b *Backoff) Wait(ctx context.Context) error { return sleep(ctx, b.Next()) }
-
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
+func (b *Backoff) Wait(ctx context.Context) error {
+	if !clock.Sleep(ctx, b.Next()) {
 		return ctx.Err()
 	}
+	return nil
 }

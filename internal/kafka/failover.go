@@ -7,6 +7,8 @@ import (
 	"os"
 	"sync"
 	"time"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
 )
 
 // checkInterval is how often a delayed operation looks at cached state for a reason to act.
@@ -122,7 +124,7 @@ func (f failover) throttledSince(began time.Time) bool {
 // runBackups reports whether a backup succeeded before ctx ended.
 func (f failover) runBackups(ctx context.Context, p *pool, began time.Time) bool {
 	patience := f.usual.patience()
-	if sleep(ctx, patience-IOLimit) != nil {
+	if !clock.Sleep(ctx, patience-IOLimit) {
 		return false
 	}
 	var backoff Backoff

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
@@ -98,7 +99,7 @@ func (w *wire) delay(t *testing.T, key kmsg.Key, bytes int, d time.Duration) {
 	w.intercept(func(c net.Conn, k int16, frame []byte) bool {
 		if k == int16(key) {
 			_, _ = c.Write(frame[:bytes])
-			_ = sleep(t.Context(), d)
+			clock.Sleep(t.Context(), d)
 			_, _ = c.Write(frame[bytes:])
 		}
 		return k == int16(key)

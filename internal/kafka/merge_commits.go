@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
 )
 
 // Kafka keeps the commit that reaches it last, and cannot tell which is newer. So merged commits follow the rules of
@@ -116,7 +118,7 @@ func (m *commitMerger) send(ctx context.Context, c *Client, key queueKey, cs []C
 			if abandoned {
 				c.awaitCoordinator(ctx, key.target, cs[0].key())
 			}
-			_ = sleep(ctx, settleTime)
+			clock.Sleep(ctx, settleTime)
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			m.sendNext(c, key, cs)

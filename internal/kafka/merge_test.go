@@ -16,6 +16,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
 )
 
 // merged returns the context of an application's call, with a time limit.
@@ -177,7 +179,7 @@ func TestAppendGoesAheadOfWaitingRequests(t *testing.T) {
 		k := newFaultyCluster(t, 1)
 		const latency = 100 * time.Millisecond
 		k.wire.intercept(func(net.Conn, int16, []byte) bool {
-			_ = sleep(t.Context(), latency)
+			clock.Sleep(t.Context(), latency)
 			return false
 		})
 		var callers sync.WaitGroup

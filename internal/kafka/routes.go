@@ -7,6 +7,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"time"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
 )
 
 // beforeSeeds is how many brokers are tried before the seeds and the last broker that answered, even if
@@ -66,7 +68,7 @@ func (c *Client) refreshRoutes() {
 			c.forgetCoordinator(key)
 			_, _ = c.coordinator(ctx, key)
 		}
-		_ = sleep(ctx, IOLimit/4+rand.N(IOLimit/4))
+		clock.Sleep(ctx, IOLimit/4+rand.N(IOLimit/4))
 	})
 }
 

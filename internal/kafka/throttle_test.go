@@ -10,6 +10,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
 )
 
 // logLines collects the lines that a client logs.
@@ -53,7 +55,7 @@ func (k faultyCluster) throttleAppends(t *testing.T, d time.Duration) {
 	var mutedUntil sync.Map
 	k.wire.intercept(func(c net.Conn, key int16, _ []byte) bool {
 		if until, ok := mutedUntil.Load(c); ok {
-			_ = sleep(t.Context(), time.Until(until.(time.Time)))
+			clock.Sleep(t.Context(), time.Until(until.(time.Time)))
 		}
 		if key == int16(kmsg.Produce) {
 			mutedUntil.Store(c, time.Now().Add(d))

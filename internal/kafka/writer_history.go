@@ -3,6 +3,8 @@ package kafka
 import (
 	"context"
 	"time"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
 )
 
 // A cluster that was erased or restored can keep its cluster ID and its topic IDs. But it has forgotten its
@@ -81,8 +83,8 @@ func (s *sender) verifiedConnection(ctx context.Context, r *produceRequest, n *c
 		}
 		p.release(older)
 	}
-	if err := sleep(ctx, recheckHistory); err != nil {
-		return nil, refused{err}
+	if !clock.Sleep(ctx, recheckHistory) {
+		return nil, refused{ctx.Err()}
 	}
 	return nil, ErrWithheld
 }
@@ -94,9 +96,9 @@ func (s *sender) acquireVerified(ctx context.Context, r *produceRequest, want ne
 		return nil, err
 	}
 	for !s.verified(r, n) {
-		if err := sleep(ctx, recheckHistory); err != nil {
+		if !clock.Sleep(ctx, recheckHistory) {
 			n.pool.release(n)
-			return nil, err
+			return nil, ctx.Err()
 		}
 	}
 	return n, nil

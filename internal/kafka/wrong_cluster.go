@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
 )
 
 // An address can also lead to another cluster, which would accept writes and commits without any
@@ -102,7 +104,7 @@ func (c *Client) watchForClusterChange(old string) {
 			}
 			return
 		}
-		if sleep(c.ctx, surveyInterval) != nil || settled { // the pause also spaces out later surveys
+		if !clock.Sleep(c.ctx, surveyInterval) || settled { // the pause also spaces out later surveys
 			return
 		}
 	}
@@ -112,7 +114,7 @@ func (c *Client) watchForClusterChange(old string) {
 // own addresses keep working, so nothing else would reveal that the change was a passing fault.
 func (c *Client) watchForReturn(old, current string) {
 	for end := time.Now().Add(clusterProbation); time.Now().Before(end); {
-		if sleep(c.ctx, surveyInterval) != nil || c.ClusterID() != current {
+		if !clock.Sleep(c.ctx, surveyInterval) || c.ClusterID() != current {
 			return
 		}
 		if c.survey(c.seeds, current) == old {
@@ -149,7 +151,7 @@ func (c *Client) survey(addrs []string, wanted string) string {
 				cancel()
 			}
 		})
-		if sleep(ctx, headStart) != nil {
+		if !clock.Sleep(ctx, headStart) {
 			break
 		}
 	}

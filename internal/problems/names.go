@@ -9,9 +9,6 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// Printable is lease.Printable, for the names in any message.
-func Printable(name string) string { return lease.Printable(name) }
-
 // PartitionNames formats partitions for a log line, as in "orders [0 2], paid (whole)".
 func PartitionNames(byTopic map[string][]int32) string {
 	var text []string
@@ -36,7 +33,7 @@ func PartitionNames(byTopic map[string][]int32) string {
 // KeyName formats a key, as in "orders/2" or "orders (whole)".
 func KeyName(k lease.Key) string {
 	if k.Partition == lease.WholeTopic {
-		return Printable(k.Topic) + " (whole)"
+		return lease.Printable(k.Topic) + " (whole)"
 	}
-	return fmt.Sprintf("%s/%d", Printable(k.Topic), k.Partition)
+	return fmt.Sprintf("%s/%d", lease.Printable(k.Topic), k.Partition)
 }

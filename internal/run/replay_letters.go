@@ -11,8 +11,8 @@ import (
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 )
 
@@ -50,7 +50,7 @@ func (l *letterReader) read(ctx context.Context, buffer *fetch.Partition, q *rep
 		m := found.messages[offset]
 		if m == nil && topic != "" && failure == nil {
 			failure = fmt.Errorf("cannot replay offset %d, because the message has expired and its dead letter cannot be read from topic %s: %w",
-				offset, problems.Printable(topic), cmp.Or(err, errLetterMissing))
+				offset, lease.Printable(topic), cmp.Or(err, errLetterMissing))
 		}
 		if !each(m) {
 			break

@@ -20,7 +20,6 @@ import (
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -116,7 +115,7 @@ func (c *Command) Execute(ctx context.Context) error {
 			return fmt.Errorf("marshal: the %s was not confirmed, but may still take effect: %w", c.Control.Verb(), cause)
 		}
 		return fmt.Errorf("marshal: the %s is recorded and stays, but %s has not carried it out yet: %w",
-			c.Control.Verb(), problems.Printable(strings.Join(c.Result.Awaited, ", ")), cause)
+			c.Control.Verb(), lease.Printable(strings.Join(c.Result.Awaited, ", ")), cause)
 	}
 	awaitCheckpoint(ctx, m)
 	return err

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
-	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/sentinel"
@@ -53,7 +52,7 @@ func checkLevels(w *lease.World, verb string, now time.Time) (clients []string, 
 	}
 	clients = diagnose.Clients(w, old)
 	return clients, fmt.Errorf("marshal: %w %s %s: %s; nothing was changed. Upgrade or stop those workers",
-		sentinel.ErrMemberTooOld, article, verb, problems.Printable(strings.Join(clients, ", ")))
+		sentinel.ErrMemberTooOld, article, verb, lease.Printable(strings.Join(clients, ", ")))
 }
 
 // DescribeOldMember returns the report about a member that OldMembers has returned.

@@ -10,7 +10,6 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/consume/reader"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
@@ -76,7 +75,7 @@ func (r *Request) Explain(ctx context.Context, client *kafka.Client, outcomes []
 		notes = append(notes, fmt.Sprintf("Messages that seem to have expired, but were not rebuilt from their dead letters: %d. "+
 			"Check that the workers have Read on topic %s, and upgrade those of release 0.15.0 or earlier. A newer worker logs the cause. "+
 			"Then replay again, but preview that first: later messages of the same keys may have been handled by now.",
-			unreadable, problems.Printable(strings.Join(slices.Sorted(maps.Keys(topics)), ", "))))
+			unreadable, lease.Printable(strings.Join(slices.Sorted(maps.Keys(topics)), ", "))))
 	}
 	return notes
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/admin/control"
 	"github.com/kafka-marshal/marshal/internal/problems"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // Obstacles says what holds up a dead-letter replay, in one sentence for each cause.
@@ -31,7 +32,7 @@ func Obstacles(p control.ReplayProgress) (notes []string) {
 		notes = append(notes, fmt.Sprintf("The messages of %s wait for %s.", problems.PartitionNames(byCause[cause]), cause))
 	}
 	for _, client := range p.Refusers {
-		notes = append(notes, problems.Printable(client)+" refused to replay, because it does not use Run.")
+		notes = append(notes, lease.Printable(client)+" refused to replay, because it does not use Run.")
 	}
 	return notes
 }

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
-	"github.com/kafka-marshal/marshal/internal/problems"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // The code and the advice of the problem that an Expiry with a warning stands for.
@@ -80,7 +80,7 @@ func (e *Expiry) before(other *Expiry) bool {
 
 // expiry returns nil if the topic keeps a dead letter that was written at the given time for ever.
 func (r Retention) expiry(topic string, written, now time.Time) *Expiry {
-	e, name, settings := &Expiry{Topic: topic}, problems.Printable(topic), "retention.ms=-1"
+	e, name, settings := &Expiry{Topic: topic}, lease.Printable(topic), "retention.ms=-1"
 	var sentences []string
 	if r.Time >= 0 && !written.IsZero() {
 		e.Time, e.Warning = written.Add(r.Time).UTC(), now.Sub(written) >= r.Time/2

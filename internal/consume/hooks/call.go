@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/problems"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // Hooks is the application's code for one claim.
@@ -118,7 +118,7 @@ func newFailure(err error) *failure {
 	if len(text) > maxErrorText {
 		text = strings.ToValidUTF8(text[:maxErrorText], "") + "..."
 	}
-	return &failure{err: err, text: problems.Printable(text)}
+	return &failure{err: err, text: lease.Printable(text)}
 }
 
 // recovered describes a result of recover. It must be called by the deferred function.

@@ -404,7 +404,7 @@ func (c *Committer) checkMissing(ctx context.Context, parts []*part, stored []ka
 		case topic.Err != nil:
 			stored[i].Err = topic.Err
 		case !p.input.TopicID.Same(topic.ID):
-			stored[i].Err = fmt.Errorf("topic %s was re-created", problems.Printable(stored[i].Topic))
+			stored[i].Err = fmt.Errorf("topic %s was re-created", lease.Printable(stored[i].Topic))
 		}
 	}
 	return nil

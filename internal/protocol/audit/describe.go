@@ -163,7 +163,7 @@ func (a *Audit) describe(m Message) string {
 		}
 		switch d.Kind {
 		case extension.ReportConditions:
-			return who + describeConditions(d.Body)
+			return who + describeConditions(d.Body, time.UnixMilli(rec.Timestamp))
 		case extension.RequestReplay, extension.ReportReplay, extension.LettersDone, extension.LetterTopic:
 			return describeReplay(d, who)
 		case extension.ReportCrashes:
@@ -212,15 +212,17 @@ func (a *Audit) describe(m Message) string {
 	return ""
 }
 
-func describeConditions(body string) string {
+func describeConditions(body string, now time.Time) string {
 	conditions, omitted := extension.DecodeConditions(body)
 	if len(conditions) == 0 {
 		return " reports that nothing blocks its partitions"
 	}
 	var parts []string
 	for _, c := range conditions[:min(maxListed, len(conditions))] {
-		if c.IsRemark() {
-			parts = append(parts, fmt.Sprintf("%s offset %d (%q)", keyName(c.Key), c.Offset, c.Reason))
+		if r, known := c.Remark(); known {
+			parts = append(parts, fmt.Sprintf("%q", r.Text(now)))
+		} else if c.IsRemark() {
+			parts = append(parts, fmt.Sprintf("an unknown remark about %s offset %d", keyName(c.Key), c.Offset))
 		} else {
 			parts = append(parts, fmt.Sprintf("%s %v at offset %d", keyName(c.Key), c.Kind, c.Offset))
 		}

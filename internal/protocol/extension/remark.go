@@ -27,7 +27,8 @@ type Remark struct {
 // RemarkKind is the reason of a remark's condition.
 type RemarkKind string
 
-// The kinds, as on the wire.
+// The kinds. They read like sentences, but they are wire values: users' coordination topics hold them, and every
+// release matches them byte for byte. Never reword one, or batchSuffix. To change what is displayed, edit Remark.Text.
 const (
 	// LastTaken names the message that the application took last. Its loop may hang on that message, or
 	// in something that it does for all the uncommitted ones.
@@ -63,17 +64,24 @@ func (r Remark) Condition() Condition {
 // IsRemark reports whether c stands for a Remark.
 func (c Condition) IsRemark() bool { return c.Epoch == remarkEpoch }
 
+// Remark returns the remark that c stands for. It returns false if there is none, or if its kind is unknown.
+func (c Condition) Remark() (Remark, bool) {
+	for _, kind := range []RemarkKind{LastTaken, LastOverdue, StuckAfterSkip, MayHang, Hung} {
+		if rest, found := strings.CutPrefix(c.Reason, string(kind)); found && c.IsRemark() {
+			r := Remark{Kind: kind, Key: c.Key, Offset: c.Offset, Last: c.Offset, Uncommitted: c.Failing, Since: time.UnixMilli(c.Since)}
+			_, _ = fmt.Sscanf(rest, batchSuffix, &r.Last) // only a batch has it
+			return r, true
+		}
+	}
+	return Remark{}, false
+}
+
 // Remarks returns what a member reports about its application.
 func (s *State) Remarks(id lease.InstanceID) (remarks []Remark) {
 	conditions, _ := DecodeConditions(s.conditions[id].body)
 	for _, c := range conditions {
-		for _, kind := range []RemarkKind{LastTaken, LastOverdue, StuckAfterSkip, MayHang, Hung} {
-			if rest, found := strings.CutPrefix(c.Reason, string(kind)); found && c.IsRemark() {
-				r := Remark{Kind: kind, Key: c.Key, Offset: c.Offset, Last: c.Offset, Uncommitted: c.Failing, Since: time.UnixMilli(c.Since)}
-				_, _ = fmt.Sscanf(rest, batchSuffix, &r.Last) // only a batch has it
-				remarks = append(remarks, r)
-				break
-			}
+		if r, known := c.Remark(); known {
+			remarks = append(remarks, r)
 		}
 	}
 	return remarks

@@ -22,7 +22,8 @@ const (
 	aboutPause = `
 Stops the delivery of a topic, or of one partition, in the whole group until marshal resume.
 Messages that were already delivered can still finish. The pause survives handovers, crashes and
-restarts. It is lost if no worker runs for the coordination topic's retention (7 days by default).
+restarts. It can be lost if no worker runs for over half of the coordination topic's retention
+(by default, after 3.5 days).
 
   marshal pause -group billing -topic orders -reason "database failover"
 `

@@ -41,7 +41,8 @@ func (d *Discard) Check(log *history.Log, now time.Time) (err error) {
 	if displaces {
 		d.Notes = append(d.Notes, "The group's record of replayed and discarded dead letters is full, so the oldest of them show as waiting again.")
 	}
-	d.Notes = append(d.Notes, "Discarded dead letters show as waiting again if no worker runs for the coordination topic's retention (7 days by default).")
+	d.Notes = append(d.Notes, "Discarded dead letters can show as waiting again if no worker runs for over half of the coordination topic's retention "+
+		"(by default, after 3.5 days).")
 	return nil
 }
 

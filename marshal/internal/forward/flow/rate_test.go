@@ -59,7 +59,7 @@ func TestRateAdaptsToServiceRateLimitInNearlyEveryOrder(t *testing.T) {
 				}
 			}
 			t.Logf("%d of %d seeds miss a bound", missed, played)
-			// A change of the rules makes other seeds miss, so allow more than the share in docs/forward-limits.md.
+			// A change of the rules makes other seeds miss, so allow more than the share in docs/contributing/heuristics.md.
 			assert.LessOrEqual(t, missed, 1+played/200, "seeds that miss a bound")
 		})
 	}

@@ -2,8 +2,10 @@ package combine
 
 import (
 	"cmp"
+	"context"
 	"encoding/binary"
 	"math"
+	"net"
 	"slices"
 	"time"
 
@@ -70,8 +72,29 @@ func (g *gateway) store(topic string, partition int32, offset int64, batch, stan
 	request.Version, request.Acks, request.TimeoutMillis = 9, -1, 10_000
 	request.Topics = []kmsg.ProduceRequestTopic{{Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: partition, Records: batch}}}}
 	response := request.ResponseKind().(*kmsg.ProduceResponse)
-	g.decodeResponse(g.exchangeOnNewConn(g.k.Addrs()[g.k.Kfake().LeaderFor(topic, partition)], header{client: "store"}.encodeRequest(request)), response)
+	g.decodeResponse(g.exchangeOnIdleConn(g.k.Addrs()[g.k.Kfake().LeaderFor(topic, partition)], header{client: "store"}.encodeRequest(request)), response)
 	must(g.t, kerr.ErrorForCode(response.Topics[0].Partitions[0].ErrorCode))
+}
+
+// exchangeOnIdleConn sends a request and returns the response. It keeps the connection for the next
+// request, because a test may store tens of thousands of batches.
+func (g *gateway) exchangeOnIdleConn(addr string, frame []byte) []byte {
+	var conn net.Conn
+	g.locked(func() {
+		conn = g.idle[addr]
+		delete(g.idle, addr)
+	})
+	var err error
+	if conn == nil {
+		conn, err = g.k.DialContext(g.ctx, "tcp", addr)
+		must(g.t, err)
+		context.AfterFunc(g.ctx, func() { conn.Close() })
+	}
+	defer g.locked(func() { g.idle[addr] = conn })
+	must(g.t, conn.SetDeadline(time.Now().Add(time.Minute)))
+	_, err = conn.Write(frame)
+	must(g.t, err)
+	return readFrame(conn, nil)
 }
 
 // fetch relays a Fetch request.

@@ -50,12 +50,16 @@ type gateway struct {
 	downloads     *downloads
 	up, down      direction
 	endedAt       map[string]time.Time // see replicate
+	idle          map[string]net.Conn  // by address; see exchangeOnIdleConn
 }
 
 // newGateway returns a gateway that stops before the cluster does.
 func newGateway(t *testing.T, k *testutil.Cluster) *gateway {
 	ctx, cancel := context.WithCancel(bg)
-	g := &gateway{t: t, k: k, ctx: ctx, maxTimeout: 15 * time.Minute, timeouts: map[string]*timeout{}, endedAt: map[string]time.Time{}}
+	g := &gateway{
+		t: t, k: k, ctx: ctx, maxTimeout: 15 * time.Minute,
+		timeouts: map[string]*timeout{}, endedAt: map[string]time.Time{}, idle: map[string]net.Conn{},
+	}
 	t.Cleanup(func() {
 		g.locked(cancel)
 		g.running.Wait()

@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/statuspage"
 	"github.com/kafka-marshal/marshal/testutil"
 )
@@ -125,7 +126,7 @@ func (g *twoTopicGroup) page(query string) string {
 }
 
 func TestUnsubscribedTopicCountsInLagUntilOffsetsAreDeleted(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, c := range rounds.Cases(t, map[string]struct {
 		before marshal.ConsumerOptions
 		start  func(*twoTopicGroup) *marshal.Marshaler
 	}{
@@ -141,7 +142,7 @@ func TestUnsubscribedTopicCountsInLagUntilOffsetsAreDeleted(t *testing.T) {
 			require.True(g.t, m.ClaimPartition("new", 0))
 			return m
 		}},
-	} {
+	}, "partitions", "manual claim") {
 		simulateSubtest(t, name, func(t *testing.T) {
 			g := newTwoTopicGroup(t, "g", c.before)
 			m := c.start(g)

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -139,7 +140,7 @@ func (f *sinkFleet) checkRecovered() {
 }
 
 func TestSinksGetTheirSharesBackAfterAnOutage(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, c := range rounds.Cases(t, map[string]struct {
 		outage, again time.Duration // the store is back for 5 s between the two
 		blocks        bool
 		onlyOne       bool // the others can reach the store
@@ -149,7 +150,7 @@ func TestSinksGetTheirSharesBackAfterAnOutage(t *testing.T) {
 		"twice":                    {outage: 35 * time.Second, again: 60 * time.Second},
 		"after a failed trial":     {outage: 57 * time.Second, blocks: true},
 		"for one worker":           {outage: 75 * time.Second, blocks: true, onlyOne: true},
-	} {
+	}, "during a trial", "after a failed trial") {
 		simulateSubtest(t, name, func(t *testing.T) {
 			f := newSinkFleet(t, 6)
 			f.blocks = c.blocks
@@ -202,7 +203,7 @@ func TestTrialsOfAHungWorkerHoldLittleUp(t *testing.T) {
 		<-ctx.Done()
 		return nil
 	}}
-	for name, hooks := range map[string]*marshal.ClaimHooks{"no hooks": nil, "OnRevoked hangs too": waitsForTheLoop} {
+	for name, hooks := range rounds.Cases(t, map[string]*marshal.ClaimHooks{"no hooks": nil, "OnRevoked hangs too": waitsForTheLoop}, "OnRevoked hangs too") {
 		simulateSubtest(t, name, func(t *testing.T) {
 			f := newSinkFleet(t, 4)
 			f.blocks = true
@@ -258,7 +259,7 @@ func TestTrialsFindALoopThatPollsTheChannel(t *testing.T) {
 // Such a worker takes messages in each trial, and holds them for a whole StallTimeout.
 func TestTrialsAreRareIfOnlyOneWorkerCannotReachTheStore(t *testing.T) {
 	for name, values := range map[string][]string{"all need the store": good(2), "some are committed at once": {"irrelevant", "irrelevant", "good"}} {
-		for _, quiet := range []bool{false, true} { // idle partitions of the other worker must not look like an outage
+		for _, quiet := range rounds.First(1, []bool{true, false}) { // idle partitions of the other worker must not look like an outage
 			simulateSubtest(t, fmt.Sprint(name, ", quiet ", quiet), func(t *testing.T) {
 				f := newSinkFleet(t, 4)
 				f.startSinks(marshal.ConsumerOptions{StallTimeout: 10 * time.Second}, 1, "a", "b")

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -37,13 +38,13 @@ func receive(t *testing.T, ch <-chan *marshal.Message, from, n int64) (ms []*mar
 // although Pause keeps withdrawing messages from the channel.
 func TestConsumeChannelDeliversEachMessageOnceInOrder(t *testing.T) {
 	const partitions, each = 4, 5000
-	for name, commit := range map[string]func(held []*marshal.Message) (now bool){
+	for name, commit := range rounds.Cases(t, map[string]func(held []*marshal.Message) (now bool){
 		"each":         func([]*marshal.Message) bool { return true },
 		"in twos":      func(held []*marshal.Message) bool { return len(held) == 2 },
 		"in tens":      func(held []*marshal.Message) bool { return len(held) >= 10 },
 		"in thousands": func(held []*marshal.Message) bool { return len(held) >= 1000 },
 		"at random":    func([]*marshal.Message) bool { return rand.IntN(20) == 0 },
-	} {
+	}, "each", "at random") {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t")
 			b.ProduceNumbered("t", partitions, 0, each)

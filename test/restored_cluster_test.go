@@ -19,6 +19,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -118,19 +119,24 @@ func (e *restoreEnv) written() [2]int64 {
 
 // eachOutage runs a test for a quick and a slow return of the broker. stop stops the broker for that long.
 func eachOutage(t *testing.T, test func(t *testing.T, e *restoreEnv, stop func())) {
-	for _, how := range []string{"shutdown", "power cut"} {
-		for _, outage := range []time.Duration{0, time.Second, 2 * marshal.LeaseTTL} {
-			simulateSubtest(t, fmt.Sprint(how, " for ", outage), func(t *testing.T) {
-				e := newRestoreEnv(t)
-				test(t, e, func() {
-					if how == "power cut" {
-						memnet.Of(t).HideCloses()
-					}
-					e.Close()
-					time.Sleep(outage)
-				})
+	for _, c := range rounds.First(2, []struct {
+		how    string
+		outage time.Duration
+	}{
+		{"shutdown", 0}, {"power cut", 2 * marshal.LeaseTTL},
+		{"shutdown", time.Second}, {"power cut", time.Second},
+		{"shutdown", 2 * marshal.LeaseTTL}, {"power cut", 0},
+	}) {
+		simulateSubtest(t, fmt.Sprint(c.how, " for ", c.outage), func(t *testing.T) {
+			e := newRestoreEnv(t)
+			test(t, e, func() {
+				if c.how == "power cut" {
+					memnet.Of(t).HideCloses()
+				}
+				e.Close()
+				time.Sleep(c.outage)
 			})
-		}
+		})
 	}
 }
 

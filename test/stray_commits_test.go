@@ -12,6 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 	"github.com/kafka-marshal/marshal/internal/testenv"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 )
 
 // These tests cover a commit by a client that does not join the group, after a worker has crashed. It is a
@@ -27,8 +28,8 @@ func (b *testEnv) commitsFirstTen(m *marshal.Marshaler, topics ...string) *colle
 }
 
 func TestRestartedWorkerIgnoresAnotherClientsCommitIfAPeerKeptRunning(t *testing.T) {
-	// The last delay leaves no time for a heartbeat of the peer before it evicts the crashed worker.
-	for _, delay := range []time.Duration{0, 5 * time.Second, marshal.LeaseTTL - 100*time.Millisecond} {
+	// The first delay leaves no time for a heartbeat of the peer before it evicts the crashed worker.
+	for _, delay := range rounds.First(1, []time.Duration{marshal.LeaseTTL - 100*time.Millisecond, 0, 5 * time.Second}) {
 		simulateSubtest(t, fmt.Sprint("restart after ", delay), func(t *testing.T) {
 			b := newEnv(t, "t")
 			b.ProduceNumbered("t", 4, 0, 100)
@@ -62,7 +63,7 @@ func TestRestartedWorkerIgnoresAnotherClientsCommitIfAPeerKeptRunning(t *testing
 
 func TestOffsetResetIsAdoptedIfNoWorkerOfItsTopicKeptRunning(t *testing.T) {
 	// Each case sets up another member. It returns what to do before the crash and after the reset, or nil.
-	for name, other := range map[string]func(b *testEnv, m *marshal.Marshaler) (beforeCrash, afterReset func()){
+	for name, other := range rounds.Cases(t, map[string]func(b *testEnv, m *marshal.Marshaler) (beforeCrash, afterReset func()){
 		"a member without a consumer": func(*testEnv, *marshal.Marshaler) (_, _ func()) { return nil, nil },
 		"a worker of another topic that the crashed one also read": func(b *testEnv, m *marshal.Marshaler) (_, _ func()) {
 			b.commitsFirstTen(m, "other")
@@ -87,7 +88,7 @@ func TestOffsetResetIsAdoptedIfNoWorkerOfItsTopicKeptRunning(t *testing.T) {
 			c := b.consumer(m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "t")
 			return func() { c.Terminate(true) }, func() { b.commitsFirstTen(m, "t") }
 		},
-	} {
+	}, "a member without a consumer", "a second worker that crashes too", "a member that then writes a snapshot") {
 		simulateSubtest(t, name, func(t *testing.T) {
 			b := newEnv(t, "t", "other")
 			b.ProduceNumbered("t", 4, 0, 100)

@@ -40,7 +40,7 @@ const (
 // in the log at the end must have been handled, unless excuseFor excuses it. Clean elections alone must
 // skip nothing and rewind nothing.
 func TestRandomElections(t *testing.T) {
-	seeds, excused := cmp.Or(*electionSeeds, rounds.Count(200, 8)), map[excuse]int{}
+	seeds, excused := cmp.Or(*electionSeeds, rounds.Costly(200, 8, 3)), map[excuse]int{}
 	for i := range seeds {
 		simulateSubtest(t, fmt.Sprint(*firstElection+i), func(t *testing.T) {
 			s := newElectionScript(t, *firstElection+i)

@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -98,10 +99,10 @@ func (s *fixture) operator() *marshal.Admin {
 
 func TestAPartitionWaitsForAnOffsetCommitInAnOpenTransaction(t *testing.T) {
 	const pending = "a transaction that commits this offset has not ended yet"
-	for _, c := range []struct{ commits, exactlyOnce, ranBefore bool }{
-		{true, false, false}, {false, false, false}, {true, true, false}, {false, true, false},
-		{true, false, true}, {false, false, true}, {true, true, true},
-	} {
+	for _, c := range rounds.First(3, []struct{ commits, exactlyOnce, ranBefore bool }{
+		{true, false, false}, {false, true, false}, {true, true, true},
+		{false, false, false}, {true, true, false}, {true, false, true}, {false, false, true},
+	}) {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
 			withFixture(t, 1, func(t *testing.T, fixture *fixture) {
 				s := newMigrationFixture(fixture)

@@ -190,7 +190,7 @@ func TestExactlyOnceAddsLittleCostUnderAQuota(t *testing.T) {
 // A leader that is slow to respond to any request, as with a slow follower, must still get full-sized requests.
 func TestASlowLeaderStillGetsFullProduceRequests(t *testing.T) {
 	const n, size = 1000, 10 * kB
-	for _, delay := range []time.Duration{700 * ms, 1500 * ms, 3 * time.Second} {
+	for _, delay := range rounds.First(1, []time.Duration{3 * time.Second, 700 * ms, 1500 * ms}) {
 		withAndWithoutExactlyOnce(t, delay.String(), 1, func(t *testing.T, s *fixture) {
 			must(t, s.k.CreateTopic("wide", 4, nil))
 			s.gateway.addFault(produceFault{faultKind: arrivesLate, delay: delay, count: 1 << 30})

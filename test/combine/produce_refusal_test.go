@@ -61,9 +61,9 @@ func TestATopicThatRefusesEveryWriteBlocksOnlyOneKey(t *testing.T) {
 // A broker refuses a whole batch for one record. The other keys in that partition are written.
 func TestARefusedRecordDoesNotBlockTheRestOfItsBatch(t *testing.T) {
 	const n, bad = 500, 123
-	for i, err := range []*kerr.Error{
+	for i, err := range rounds.First(2, []*kerr.Error{
 		kerr.InvalidTimestamp, kerr.InvalidRecord, kerr.CorruptMessage, kerr.PolicyViolation, errUnknownCode,
-	} {
+	}) {
 		withAndWithoutExactlyOnce(t, err.Message, 1, func(t *testing.T, s *fixture) {
 			allow := s.gateway.refuseBatches(err, func(b batch) bool {
 				return b.Topic == "out" && b.contains(func(r *kgo.Record) bool { return numberIn(r) == bad })

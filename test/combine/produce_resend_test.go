@@ -248,7 +248,7 @@ func TestWritesContinueWithoutAProducerID(t *testing.T) {
 		"old message format": {obstruct: refuseIdempotent(kerr.UnsupportedForMessageFormat)},
 		"unsupported":        {obstruct: func(*fixture) {}, options: []testutil.Option{testutil.WithKfake(kfake.MaxVersions(withoutInit))}},
 	}
-	for name, test := range tests {
+	for name, test := range rounds.Cases(t, tests, "denied", "no response", "batches denied", "unsupported") {
 		t.Run(name, func(t *testing.T) {
 			withGateway(t, 1, false, func(t *testing.T, s *fixture) {
 				test.obstruct(s)

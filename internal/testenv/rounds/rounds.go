@@ -41,6 +41,14 @@ func Cases[C any](t *testing.T, all map[string]C, names ...string) map[string]C 
 	return named
 }
 
+// Costly is [Count] for costly rounds. With LONG_TESTS=1 and -short, it returns some instead of few.
+func Costly(full, some, few uint64) uint64 {
+	if long() {
+		return Count(full, some)
+	}
+	return few
+}
+
 // First is [Cases] for a list, of which the first n are played by default.
 func First[C any](n int, all []C) []C {
 	if long() {

@@ -32,7 +32,7 @@ var (
 // delivered. At the end, each bad message must be a dead letter. Each good message must have been
 // accepted, unless a rule in the manual allows it to become a dead letter.
 func TestSimulation(t *testing.T) {
-	for i := range cmp.Or(*seeds, rounds.Count(12, 2)) {
+	for i := range cmp.Or(*seeds, rounds.Costly(12, 2, 1)) {
 		seed := *firstSeed + i
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			simulate(t, simBacklog, simKeys, func(_ *testing.T, s *harness) {

@@ -113,7 +113,8 @@ func (c *Client) cacheDiffers(v view, topics []string) bool {
 // witnesses returns the listed brokers to compare with the home. It starts with the same one each time, so that
 // a healthy cluster costs only one more connection.
 func (c *Client) witnesses(home view) []string {
-	if len(slices.Compact(slices.Sorted(maps.Values(home.brokers)))) < 2 { // one broker, or a proxy for all
+	listed := slices.Compact(slices.Sorted(maps.Values(home.brokers)))
+	if len(listed) < 2 { // one broker, or a proxy for all
 		return nil
 	}
 	c.mu.Lock()
@@ -121,8 +122,8 @@ func (c *Client) witnesses(home view) []string {
 	c.mu.Unlock()
 	var addrs []string
 	for _, p := range c.candidates() {
-		switch {
-		case p.addr == home.addr || !home.lists(p.addr):
+		switch _, isListed := slices.BinarySearch(listed, p.addr); {
+		case p.addr == home.addr || !isListed:
 		case p.addr == witness && p.reachability() == connected:
 			addrs = slices.Insert(addrs, 0, p.addr)
 		default:

@@ -38,7 +38,7 @@ type tool struct {
 	sarama         *sarama.Config
 	dialTime       time.Duration // how long withAdmin took to connect
 	noted          sync.Once     // see noteUnreachable
-	troubled       atomic.Bool   // a request was overdue, or the library has returned a coordlog.Failure
+	troubled       atomic.Bool   // a request or a dial was overdue, or an error has shown a lasting problem
 }
 
 // aboutSearchLimit ends the help text of -timeout.

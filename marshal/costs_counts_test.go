@@ -84,6 +84,16 @@ func TestSeekThatRunsOutOfTimeSaysSoAndBlamesNoBroker(t *testing.T) {
 	})
 }
 
+func TestSeekAdvisesALongerTimeoutIfAWriteIsOnlySlow(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		r := stoppedGroup(t, func(r *costRun) {
+			r.Faults().Add(testutil.Fault{Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.DelayAnswers, Delay: 3 * time.Second})
+		})
+		_, out := r.seek("-latest -timeout 2800ms")
+		assert.Regexp(t, "raise -timeout\n$", out)
+	})
+}
+
 func TestSeekAdvisesALongerTimeoutWhateverTheGroupIsCalled(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		r := newCostRun(t, 1, time.Millisecond)

@@ -38,8 +38,8 @@ With -json, the output is one object. "group", "by", "reason" and "dry_run" repe
   "error"
 
 Exit code 0: success, even if no dead letter matched, 1: a name does not exist, a member is too old, or
-some dead letters were not discarded,
-2: usage error, 3: the brokers or a topic could not be read or written.
+some dead letters were not discarded, 2: usage error, 3: the brokers or a topic could not be read or
+written.
 `
 
 // discardReport is the JSON output of marshal discard.

@@ -107,6 +107,45 @@ func TestSeekPartitionsMovesTheOthersIfOneFails(t *testing.T) {
 	})
 }
 
+func TestSeekPartitionsReportsEachOffsetThatTerminateKeptFromKafka(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		m := b.marshaler("tool")
+		commit := b.Faults().Add(testutil.Fault{Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.DelayRequests})
+		var terminating sync.WaitGroup
+		defer terminating.Wait()
+		terminating.Go(func() {
+			assert.NoError(t, commit.Wait(t.Context(), 1))
+			m.Terminate()
+		})
+		failed, err := m.SeekPartitions(within(t, patience), "t", map[int32]int64{0: 3, 1: 4})
+		require.ErrorIs(t, err, marshal.ErrTerminated)
+		assert.ErrorIs(t, failed[0], marshal.ErrTerminated)
+		assert.ErrorIs(t, failed[1], marshal.ErrTerminated)
+	})
+}
+
+func TestSeekPartitionsDoesNotReportARepeatedSeekOfOnAssignedAsFailed(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t")
+		b.ProduceNumbered("t", 4, 0, 10)
+		m := b.marshaler("a")
+		failures := make(chan map[int32]error, 2)
+		assigned := func(ctx context.Context, _ *marshal.Claim) error {
+			failed, _ := m.SeekPartitions(ctx, "t", map[int32]int64{0: 3, 2: 99})
+			failures <- failed
+			return nil
+		}
+		b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: true, Hooks: &marshal.ClaimHooks{OnAssigned: assigned}}, "t")
+		for range 2 { // the seek of partition 0 calls the hook again
+			failed := <-failures
+			assert.Len(t, failed, 1)
+			assert.ErrorIs(t, failed[2], kafka.ErrOutOfRange)
+		}
+	})
+}
+
 func TestSeekOfAnUnownedPartitionSetsWhereTheNextOwnerStarts(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newEnv(t)

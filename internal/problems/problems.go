@@ -88,6 +88,20 @@ func (ps *Problems) Persists(key string, now time.Time) bool {
 	return p != nil && p.lasts() && !p.expired(now)
 }
 
+// LastingError marks an error that comes from a problem that has lasted long enough to report. Without that mark,
+// a caller whose time has run out may only have interrupted a request to a healthy broker.
+type LastingError struct{ error }
+
+func (e LastingError) Unwrap() error { return e.error }
+
+// Mark returns err as a LastingError if the problem with this key persists, and otherwise unchanged.
+func (ps *Problems) Mark(key string, err error, now time.Time) error {
+	if ps.Persists(key, now) {
+		return LastingError{err}
+	}
+	return err
+}
+
 // Clear ends a problem.
 func (ps *Problems) Clear(key string) {
 	ps.mu.Lock()

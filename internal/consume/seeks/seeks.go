@@ -14,6 +14,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/problems"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
 // Target is where a caller has asked to go.
@@ -80,6 +81,8 @@ func (s *Seek) outcome(batch error) error {
 		return &UncommittedError{unconfirmed.Cause}
 	case s.applied && commitFailed && !s.copied:
 		return uncommitted
+	case s.applied && errors.Is(batch, sentinel.ErrTerminated) && !s.copied:
+		return &UncommittedError{batch}
 	case s.applied:
 		return nil
 	case interrupted:

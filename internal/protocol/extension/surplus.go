@@ -10,7 +10,7 @@ import (
 const sectionSurplus = 64
 
 // surplusRanges holds the finished ranges that did not fit in sectionFinished at an announcement. A
-// running owner reports its ranges again, but a group that is stopped or starting has no such owner.
+// running owner could report them again, but a group that is stopped or starting has no such owner.
 //
 // Earlier releases drop these ranges. An owner that sees no ranges relies on its successor seeing none
 // either, so a partition loses its surplus when such a member may be reading it.

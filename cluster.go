@@ -379,9 +379,6 @@ func (c *KafkaCluster) forget(m *Marshaler) {
 	delete(c.marshalers, m)
 }
 
-// shardOf returns the partition of the coordination topic that holds a group's records.
-func shardOf(group string) int32 { return lease.ShardOf(group) }
-
 // newShardReader returns a reader of one partition of the coordination topic, whatever its ID.
 func (c *KafkaCluster) newShardReader(shard int32) *coordlog.Reader {
 	return coordlog.NewReader(c.client, c.settings.topic, lease.TopicID{}, shard, func(bad *records.Error) {

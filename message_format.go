@@ -7,6 +7,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/kafka/records"
 	"github.com/kafka-marshal/marshal/internal/protocol/audit"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // A message of the coordination topic has the group ID as its key. Its value is a zero byte, the wire
@@ -79,7 +80,7 @@ func newLogRecord(shard int32, e *coordlog.Entry, got *audit.Entry) LogRecord {
 	for _, f := range got.Findings {
 		rec.Findings = append(rec.Findings, f.String())
 	}
-	if in := shardOf(group); in != shard {
+	if in := lease.ShardOf(group); in != shard {
 		rec.Findings = append(rec.Findings, fmt.Sprintf("%v: its key is %.40q, whose records belong to shard %d", audit.Foreign, group, in))
 	}
 	return rec

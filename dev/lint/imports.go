@@ -88,7 +88,7 @@ var layout = map[string]placement{
 	"test":             {layer: userLayer, peers: []string{"testutil", "test"}},
 	"testutil":         {layer: userLayer, peers: []string{"testutil"}},
 	"testutil/workers": {layer: userLayer, peers: []string{"clientconfig", "testutil"}},
-	"internal/testenv": {layer: userLayer, only: append(internal("kafka", "protocol", "testenv/memnet"), "testutil")},
+	"internal/testenv": {layer: userLayer, only: append(internal("clock", "kafka", "protocol", "testenv/memnet"), "testutil")},
 
 	"marshal/internal/forward":      {layer: userLayer, peers: internal("collector")},
 	"marshal/internal/forward/flow": {layer: pureLayer, peers: internal("run/turns")},

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
@@ -224,10 +225,7 @@ func (b *IsolatedBroker) serveFetch(req *kmsg.FetchRequest) kmsg.Response {
 	}
 	if idle {
 		b.cluster.Kfake().SleepControl(func() {
-			select {
-			case <-time.After(time.Duration(req.MaxWaitMillis) * time.Millisecond):
-			case <-b.t.Context().Done():
-			}
+			clock.Sleep(b.t.Context(), time.Duration(req.MaxWaitMillis)*time.Millisecond)
 		})
 	}
 	return resp

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/IBM/sarama"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
 )
 
 // Gigabit is 1 Gbit/s in bytes per second.
@@ -47,7 +49,7 @@ func (l *Link) Dial(network, addr string) (net.Conn, error) {
 // DialContext connects to a broker, which takes a round trip.
 func (l *Link) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
 	l.dials.Add(1)
-	sleep(ctx, l.roundTrip)
+	clock.Sleep(ctx, l.roundTrip)
 	conn, err := l.broker.DialContext(ctx, network, addr)
 	if err != nil {
 		return nil, err
@@ -101,7 +103,7 @@ func (c *linkConn) Read(b []byte) (int, error) {
 		if c.wrote.Swap(false) {
 			wait += c.link.roundTrip
 		}
-		sleep(c.open, wait)
+		clock.Sleep(c.open, wait)
 	}
 	return n, err
 }
@@ -109,12 +111,4 @@ func (c *linkConn) Read(b []byte) (int, error) {
 func (c *linkConn) Close() error {
 	c.cancel()
 	return c.Conn.Close()
-}
-
-// sleep waits until d has passed or ctx ends.
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -131,7 +132,7 @@ func (n *Neighbours) Run(perSecond int) (stop func()) {
 	var running sync.WaitGroup
 	running.Go(func() {
 		for {
-			sleep(ctx, time.Second)
+			clock.Sleep(ctx, time.Second)
 			if ctx.Err() != nil || !assert.NoError(n.broker.t, n.beat(perSecond)) {
 				return
 			}

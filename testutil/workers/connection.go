@@ -9,6 +9,7 @@ import (
 
 	"github.com/IBM/sarama"
 
+	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/kafka/scram"
 	"github.com/kafka-marshal/marshal/testutil"
 )
@@ -42,9 +43,7 @@ func (c Connection) Dial(network, addr string) (net.Conn, error) {
 
 // DialContext opens a TCP connection with the configured delays. It does not start TLS or SASL.
 func (c Connection) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
-	select {
-	case <-time.After(c.DialDelay + c.RoundTrip):
-	case <-ctx.Done():
+	if !clock.Sleep(ctx, c.DialDelay+c.RoundTrip) {
 		return nil, ctx.Err()
 	}
 	conn, err := (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, network, addr)

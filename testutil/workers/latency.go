@@ -7,6 +7,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
 )
 
 // latentConn delays the bytes of a connection in both directions. As on a real network, the delays
@@ -48,10 +50,8 @@ func (c *latentConn) relay(ctx context.Context, dst, src net.Conn, delay time.Du
 	c.relays.Go(func() {
 		defer dst.Close()
 		for p := range inFlight {
-			select {
-			case <-time.After(time.Until(p.due)):
+			if clock.Sleep(ctx, time.Until(p.due)) {
 				_, _ = dst.Write(p.data) // the opposite relay notices a broken dst
-			case <-ctx.Done():
 			}
 		}
 	})

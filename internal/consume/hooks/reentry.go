@@ -11,6 +11,7 @@ import (
 
 	"github.com/sirupsen/logrus"
 
+	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/event"
 	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
@@ -143,10 +144,7 @@ func OutliveClaim(ctx context.Context) (context.Context, context.CancelFunc) {
 	stop := context.AfterFunc(ctx, func() {
 		defer cancel()
 		if errors.Is(context.Cause(ctx), sentinel.ErrClaimLost) || errors.Is(ctx.Err(), context.DeadlineExceeded) {
-			select {
-			case <-longer.Done(): // at the deadline, with the same error
-			case <-time.After(seekGrace):
-			}
+			clock.Sleep(longer, seekGrace) // longer ends at the deadline, with the same error
 		}
 	})
 	return longer, func() { stop(); cancel(); stopDeadline() }

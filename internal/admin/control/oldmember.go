@@ -13,7 +13,7 @@ import (
 )
 
 // OldMembers returns the running members below extension.MinLevel. A group can neither refuse nor evict them,
-// so an operator must stop them. Commands do not count, because they leave by themselves.
+// so an operator must stop them.
 //
 // A member that was killed stays alive until its eviction. One therefore counts only if it has written since the
 // first supported member joined, and if the caller's own evidence says that it is running.
@@ -24,7 +24,7 @@ func OldMembers(w *lease.World, running func(*lease.Instance) bool) (old []*leas
 	var upgraded int64
 	for in := range w.Instances() { // oldest first
 		switch {
-		case in.Status != lease.Alive, IsCommand(in.Client):
+		case !isAliveWorker(in):
 		case in.MaxVersion < extension.MinLevel:
 			old = append(old, in)
 		case upgraded == 0:
@@ -34,12 +34,15 @@ func OldMembers(w *lease.World, running func(*lease.Instance) bool) (old []*leas
 	return slices.DeleteFunc(old, func(in *lease.Instance) bool { return in.Renewed < upgraded || !running(in) })
 }
 
+// isAliveWorker reports whether a member's feature level matters. A command's does not, because it leaves by itself.
+func isAliveWorker(in *lease.Instance) bool { return in.Status == lease.Alive && !IsCommand(in.Client) }
+
 // checkLevels refuses a command if a running worker is below extension.MinLevel, and returns the client IDs of
 // those workers. Unlike OldMembers, it counts one that may have been killed until its lease has expired.
 func checkLevels(w *lease.World, verb string, now time.Time) (clients []string, err error) {
 	var old []lease.InstanceID
 	for in := range w.Instances() {
-		if in.Status == lease.Alive && in.MaxVersion < extension.MinLevel && !IsCommand(in.Client) && !diagnose.Expired(in, now) {
+		if isAliveWorker(in) && in.MaxVersion < extension.MinLevel && !diagnose.Expired(in, now) {
 			old = append(old, in.ID)
 		}
 	}

@@ -27,8 +27,8 @@ type Remark struct {
 // RemarkKind is the reason of a remark's condition.
 type RemarkKind string
 
-// The kinds. They read like sentences, but they are wire values: users' coordination topics hold them, and every
-// release matches them byte for byte. Never reword one, or batchSuffix. To change what is displayed, edit Remark.Text.
+// The kinds. They read like sentences, but they are wire values: users' coordination topics hold them, and other
+// releases match them byte for byte. Never reword one, or batchSuffix. To change what is displayed, edit Remark.Text.
 const (
 	// LastTaken names the message that the application took last. Its loop may hang on that message, or
 	// in something that it does for all the uncommitted ones.

@@ -148,7 +148,7 @@ func TestForwardChoosesTheIsolationLevel(t *testing.T) {
 		assert.Equal(t, committed, s.consumerOptions.IsolationLevel == sarama.ReadCommitted, args)
 		assert.Equal(t, marshal.LeaseTTL, s.lease)
 		if !committed && tool.sarama != nil {
-			assert.False(t, kafka.FileReadsCommitted(tool.sarama), "the file would override %s", args)
+			assert.Equal(t, sarama.ReadUncommitted, tool.sarama.Consumer.IsolationLevel, "the file would override %s", args)
 		}
 	}
 	s, _, err := parseForwardWith(forwardFlags, "MARSHAL_READ_COMMITTED=false")

@@ -1,10 +1,13 @@
 package test
 
 import (
+	"bytes"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -21,7 +24,7 @@ import (
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
-// loginSession is how long a SASL session lasts in these tests.
+// loginSession is a short lifetime for a SASL session.
 const loginSession = 2 * time.Second
 
 // loginTest is a worker that has its login from a properties file. It starts as the user "old".
@@ -34,19 +37,47 @@ type loginTest struct {
 	received  *collector
 
 	initialWarnings int
+	writesAsOld     atomic.Int64 // on connections that have logged in as "old"
 }
 
-func newLoginTest(t *testing.T, mechanism string) *loginTest {
+// loginConn is a connection of the worker.
+type loginConn struct {
+	net.Conn
+	test  *loginTest
+	isOld atomic.Bool
+}
+
+func (c *loginConn) Write(b []byte) (int, error) {
+	if c.isOld.Load() || bytes.Contains(b, []byte("\x00old\x00")) || bytes.Contains(b, []byte("n=old,")) {
+		c.isOld.Store(true)
+		c.test.writesAsOld.Add(1)
+	}
+	return c.Conn.Write(b)
+}
+
+type loginDialer struct{ test *loginTest }
+
+func (d loginDialer) Dial(network, addr string) (net.Conn, error) {
+	c, err := memnet.Of(d.test.t).Dial(network, addr)
+	if err != nil {
+		return nil, err
+	}
+	return &loginConn{Conn: c, test: d.test}, nil
+}
+
+// newLoginTest takes the brokers' connections.max.reauth.ms. With 0, their default, sessions never end.
+func newLoginTest(t *testing.T, mechanism string, session time.Duration) *loginTest {
 	l := &loginTest{t: t, mechanism: mechanism, path: filepath.Join(t.TempDir(), "client.properties")}
 	l.Cluster = testutil.NewCluster(t, testutil.WithTopic("t", 1),
 		testutil.WithUser(mechanism, "old", "first-secret"), testutil.WithUser(mechanism, "new", "other-secret"),
-		testutil.WithKfake(kfake.BrokerConfigs(map[string]string{"connections.max.reauth.ms": fmt.Sprint(loginSession.Milliseconds())})))
+		testutil.WithKfake(kfake.BrokerConfigs(map[string]string{"connections.max.reauth.ms": fmt.Sprint(session.Milliseconds())})))
 	l.write(`username="old" password="first-secret";`)
 	config, err := clientconfig.Load(l.path)
 	require.NoError(t, err)
+	config.Sarama.Net.Proxy.Enable, config.Sarama.Net.Proxy.Dialer = true, loginDialer{l}
 	log, logs := testenv.CaptureLogs(t)
 	m, err := marshal.NewMarshaler("a", testGroup, l.Addrs(),
-		marshal.WithSaramaConfig(memnet.Configure(t, config.Sarama)), marshal.WithLease(testTTL, 0), marshal.WithLogger(log))
+		marshal.WithSaramaConfig(config.Sarama), marshal.WithLease(testTTL, 0), marshal.WithLogger(log))
 	require.NoError(t, err)
 	t.Cleanup(m.Terminate)
 	c, err := m.NewConsumer([]string{"t"}, marshal.ConsumerOptions{})
@@ -82,7 +113,7 @@ func (l *loginTest) rewriteLogins(change func(string) string) {
 
 func TestWorkerUsesThePasswordThatIsInItsPropertiesFile(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		l := newLoginTest(t, sarama.SASLTypePlaintext)
+		l := newLoginTest(t, sarama.SASLTypePlaintext, loginSession)
 		l.write(`username="old" password="second-secret";`)
 		l.rewriteLogins(strings.NewReplacer("first-secret", "revoked", "second-secret", "first-secret").Replace)
 		time.Sleep(2 * loginSession)
@@ -102,13 +133,19 @@ func TestWorkerUsesThePasswordThatIsInItsPropertiesFile(t *testing.T) {
 
 func TestWorkerReplacesItsConnectionsWhenItsPropertiesFileNamesAnotherUser(t *testing.T) {
 	for _, mechanism := range []string{sarama.SASLTypePlaintext, sarama.SASLTypeSCRAMSHA256} {
-		simulateSubtest(t, mechanism, func(t *testing.T) {
-			l := newLoginTest(t, mechanism)
-			l.write(`username="new" password="other-secret";`)
-			l.rewriteLogins(strings.NewReplacer("\x00old\x00", "\x00removed\x00", "n=old,", "n=removed,").Replace)
-			time.Sleep(2 * loginSession)
-			l.delivers()
-			assert.Equal(t, l.initialWarnings, l.logs.Count("warning", ""))
-		})
+		for session, limit := range map[time.Duration]time.Duration{0: time.Minute, time.Hour: time.Minute, loginSession: 2 * loginSession} {
+			simulateSubtest(t, fmt.Sprint(mechanism, " with sessions of ", session), func(t *testing.T) {
+				l := newLoginTest(t, mechanism, session)
+				time.Sleep(5 * time.Second) // until it has all its connections, because a new one would find the user at once
+				l.write(`username="new" password="other-secret";`)
+				l.rewriteLogins(strings.NewReplacer("\x00old\x00", "\x00removed\x00", "n=old,", "n=removed,").Replace)
+				time.Sleep(limit)
+				require.Positive(t, l.writesAsOld.Swap(0))
+				l.delivers()
+				time.Sleep(5 * time.Second)
+				assert.Zero(t, l.writesAsOld.Load())
+				assert.Equal(t, l.initialWarnings, l.logs.Count("warning", ""))
+			})
+		}
 	}
 }

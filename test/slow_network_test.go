@@ -149,7 +149,7 @@ func TestDialWarnsOnceAboutIgnoredSaramaSettings(t *testing.T) {
 		b.marshaler("b", marshal.WithSaramaConfig(config), marshal.WithLogger(log))
 		assert.True(t, seen.WaitFor("warning", "sarama"))
 		assert.Equal(t, 1, seen.Count("warning", "sarama"))
-		assert.True(t, seen.WaitFor("warning", "Consumer.IsolationLevel (use ConsumerOptions.IsolationLevel"))
 		assert.True(t, seen.WaitFor("warning", "Consumer.MaxWaitTime"))
+		assert.False(t, seen.Has("warning", "IsolationLevel"))
 	})
 }

@@ -186,3 +186,37 @@ func TestReadCommittedStartsInsideAnAbortedTransaction(t *testing.T) {
 		b.end(c, testGroup, "t")
 	})
 }
+
+func TestReadCommittedInTheSaramaConfigurationAppliesToEveryWayOfReading(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := newEnv(t, "t", "manual")
+		for _, topic := range []string{"t", "manual"} {
+			aborted := b.begin("a")
+			aborted.write(topic, 0, "aborted")
+			aborted.abort()
+			committed := b.begin("c")
+			committed.write(topic, 0, "committed")
+			committed.commit()
+		}
+		config := b.Config("a")
+		config.Consumer.IsolationLevel = sarama.ReadCommitted
+		m := b.marshaler("a", marshal.WithSaramaConfig(config))
+		assert.Equal(t, []string{"committed"}, values(t, b.consumer(m, marshal.ConsumerOptions{}, "t"), 1))
+
+		claim, err := m.Claim(within(t, patience), "manual", 0)
+		require.NoError(t, err)
+		for msg, err := range claim.Messages(within(t, patience)) {
+			require.NoError(t, err)
+			assert.Equal(t, "committed", string(msg.Value))
+			require.NoError(t, msg.Commit())
+			break
+		}
+
+		r, err := marshal.NewReader(marshal.ReaderConfig{Brokers: b.Addrs(), Topic: "t"}, marshal.WithSaramaConfig(config))
+		require.NoError(t, err)
+		defer r.Close()
+		msg, err := r.ReadMessage(within(t, patience))
+		require.NoError(t, err)
+		assert.Equal(t, "committed", string(msg.Value))
+	})
+}

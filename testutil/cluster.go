@@ -19,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
@@ -225,10 +226,11 @@ func (d dialer) Dial(network, addr string) (net.Conn, error) {
 
 // Config returns a sarama configuration for a client of this cluster. The configuration uses TLS,
 // the first SASL PLAIN user and the in-memory network, if the cluster has them. To authenticate
-// with SCRAM, the caller must add those settings.
+// with SCRAM, the caller must add those settings. Its MetricRegistry has no meters, because they
+// would start a goroutine that never ends.
 func (c *Cluster) Config(clientID string) *sarama.Config {
 	cfg := sarama.NewConfig()
-	cfg.ClientID = clientID
+	cfg.ClientID, cfg.MetricRegistry = clientID, kafka.NewMetricRegistry()
 	if c.tls != nil {
 		cfg.Net.TLS.Enable, cfg.Net.TLS.Config = true, c.ClientTLS()
 	}

@@ -11,8 +11,8 @@ import (
 //
 //	func TestMain(m *testing.M) { testutil.VerifyNoLeaks(m) }
 //
-// It disables sarama's metrics for the whole process, because they start a goroutine that never
-// ends.
+// It disables sarama's metrics for the whole process, because those of the application's own sarama
+// clients start a goroutine that never ends. Marshal's connections do not.
 func VerifyNoLeaks(m *testing.M, opts ...goleak.Option) {
 	metrics.UseNilMetrics = true
 	goleak.VerifyTestMain(m, opts...)

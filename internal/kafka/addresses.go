@@ -19,7 +19,7 @@ import (
 func (s settings) seeds(brokers []string) ([]string, error) {
 	var all []string
 	for addr := range strings.SplitSeq(strings.Join(brokers, ","), ",") {
-		if addr = strings.TrimSpace(addr); addr != "" {
+		if addr = strings.TrimFunc(addr, isPadding); addr != "" {
 			all = append(all, addr)
 		}
 	}
@@ -40,6 +40,12 @@ func (s settings) seeds(brokers []string) ([]string, error) {
 		}
 	}
 	return all, nil
+}
+
+// isPadding reports whether r cannot be meant at either end of an address. Docker's env files keep the quotes
+// around a list, and the application may have split it since, so they need not come in pairs.
+func isPadding(r rune) bool {
+	return typed.Invisible(r) || strings.ContainsRune(typed.QuotationMarks, r)
 }
 
 // mayWorkAsWritten reports whether addresses can go to the dialer unchanged. Each must split into two parts

@@ -33,3 +33,19 @@ func TestBootstrapWithoutCustomDialerNeedsOneHostPortAddress(t *testing.T) {
 		assert.ErrorContains(t, err, "WithSaramaConfig", odd)
 	}
 }
+
+func TestBootstrapAddressesMayBeInQuotes(t *testing.T) {
+	s := settings{user: sarama.NewConfig()}
+	for _, list := range [][]string{
+		{`"a:1,[::1]:2"`}, {`'a:1, [::1]:2'`}, {`"a:1`, `[::1]:2"`}, {`"a:1", "[::1]:2"`}, {"\" a:1,[::1]:2, \"\r"},
+		{`"PLAINTEXT://a:1,PLAINTEXT://[::1]:2"`}, {"\ufeff“a:1,[::1]:2”"},
+	} {
+		got, err := s.seeds(list)
+		require.NoError(t, err, list)
+		assert.Equal(t, []string{"a:1", "[::1]:2"}, got, list)
+	}
+	_, err := s.seeds([]string{`""`})
+	assert.ErrorContains(t, err, "no broker addresses")
+	_, err = s.seeds([]string{`"user:hunter2@a:1"`})
+	assert.ErrorContains(t, err, "seems to contain credentials")
+}

@@ -17,6 +17,7 @@ type settings struct {
 	clientID string
 	rack     string
 	user     *sarama.Config // never nil; only Net and the Producer's compression are read
+	logins   *loginSource
 
 	dialTimeout, readTimeout, writeTimeout time.Duration
 }
@@ -27,7 +28,7 @@ func newSettings(name string, user *sarama.Config) (settings, error) {
 		user.ClientID = name
 	}
 	own := *user // a copy, so that later changes have no effect
-	s := settings{clientID: own.ClientID, rack: own.RackID, user: &own}
+	s := settings{clientID: own.ClientID, rack: own.RackID, user: &own, logins: &loginSource{config: &own}}
 	s.dialTimeout = timeoutOrDefault(own.Net.DialTimeout)
 	s.readTimeout = timeoutOrDefault(own.Net.ReadTimeout)
 	s.writeTimeout = timeoutOrDefault(own.Net.WriteTimeout)
@@ -50,12 +51,13 @@ func timeoutOrDefault(d time.Duration) time.Duration {
 }
 
 // config returns the sarama configuration for one connection. Each needs its own metrics registry,
-// because sarama stops the metrics when a connection closes.
+// because sarama removes the metrics when a connection closes.
 //
 // sarama dials through d, which applies the user's proxy and then TLS. d therefore holds the
 // connection on which the client can write its own requests.
 func (s settings) config(d *dialer) *sarama.Config {
 	c := sarama.NewConfig()
+	c.MetricRegistry = NewMetricRegistry()
 	c.Version = sarama.MaxVersion
 	c.ApiVersionsRequest = true
 	c.ClientID = s.clientID

@@ -13,6 +13,8 @@ import (
 
 	"github.com/IBM/sarama"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
 )
 
 // conn is a connection to a broker. One goroutine uses it at a time, but any goroutine may close
@@ -77,6 +79,11 @@ func (n *conn) close() {
 
 // exchange sends r and waits up to timeout for the response. The error is Refused if nothing was sent.
 func (n *conn) exchange(ctx context.Context, r *request, timeout time.Duration) (kmsg.Response, error) {
+	// A broker handles a request when the throttle ends, even if the connection has been closed by then. A
+	// commit could then undo later ones, so it waits here, where it can still be given up.
+	if wait := n.throttle.remaining(); wait > 0 && r.msg.Key() == int16(kmsg.OffsetCommit) {
+		clock.Sleep(ctx, wait)
+	}
 	if err := ctx.Err(); err != nil {
 		return nil, refused{err}
 	}

@@ -51,7 +51,7 @@ func (c *Client) open(o *opening) (*conn, error) {
 	ready, markReady := context.WithCancel(o.ctx)
 	o.d.ready = markReady
 	config := c.set.config(o.d)
-	o.d.session.logInAs(c.set.user, config)
+	o.d.session.logInAs(c.set.logins, config)
 	if err := openBroker(o.broker, config, o.d); err != nil {
 		o.d.fail(err)
 	}

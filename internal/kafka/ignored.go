@@ -32,7 +32,6 @@ type settingCheck func(changed bool, name, advice string)
 func checkConsumerSettings(c *sarama.Config, check settingCheck) {
 	got, std := &c.Consumer, &sarama.NewConfig().Consumer
 	const use = "use ConsumerOptions."
-	check(got.IsolationLevel != std.IsolationLevel && !FileReadsCommitted(c), "IsolationLevel", use+"IsolationLevel, or aborted records are delivered")
 	check(got.Offsets.Initial != std.Offsets.Initial, "Offsets.Initial", use+"StartOffset")
 	check(got.Offsets.AutoCommit != std.Offsets.AutoCommit, "Offsets.AutoCommit", use+"CommitInterval")
 	check(got.Offsets.Retention != std.Offsets.Retention, "Offsets.Retention", "the broker's retention applies")

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/IBM/sarama"
-	"github.com/rcrowley/go-metrics"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -18,13 +17,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
-func TestMain(m *testing.M) {
-	metrics.NewMeter().Stop() // starts the goroutine mentioned below, which must not belong to a simulated test
-	goleak.VerifyTestMain(m,
-		// sarama keeps metrics for each connection. Its metrics library runs one goroutine for the
-		// whole process, which never ends.
-		goleak.IgnoreTopFunction("github.com/rcrowley/go-metrics.(*meterArbiter).tick"))
-}
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var (
 	simulate        = memnet.Simulate

@@ -13,8 +13,8 @@
 //   - The clock stops while any goroutine computes or waits for a mutex. A test hangs if it polls
 //     without sleeping, or if a mutex is held during a sleep. sarama's clients hold one while they wait
 //     for a response, so keep faults away from them. Two events can have the same time.
-//   - The package's TestMain must call testutil.VerifyNoLeaks. That turns off sarama's metrics, whose
-//     goroutine would never end.
+//   - Give a sarama client the cluster's Config. The meters of sarama's default one start a goroutine
+//     that never ends.
 //   - Do not call t.Parallel. A simulated test only computes, and would take the CPU from the tests on
 //     sockets, which run in parallel once all others have ended.
 //   - sarama's SyncProducer and zstd keep channels in process-wide pools, and a channel cannot pass from

@@ -15,7 +15,6 @@ import (
 
 	"github.com/IBM/sarama"
 	"github.com/klauspost/compress/zstd"
-	"github.com/rcrowley/go-metrics"
 	"github.com/sirupsen/logrus"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
@@ -39,7 +38,6 @@ var (
 )
 
 func TestMain(m *testing.M) {
-	metrics.UseNilMetrics = true // sarama's metrics would start a goroutine that never ends
 	// The simulation's heap is small and short-lived, so with the default settings the garbage
 	// collector would run all the time.
 	debug.SetGCPercent(800)

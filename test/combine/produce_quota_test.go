@@ -4,12 +4,14 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
@@ -200,6 +202,35 @@ func TestASlowLeaderStillGetsFullProduceRequests(t *testing.T) {
 			t.Logf("took %.0f round trips", time.Since(s.began).Seconds()/delay.Seconds())
 			assert.Less(t, time.Since(s.began), 30*delay, "eleven full requests would do")
 			assert.Equal(t, onceEach(n, cycle(50)), s.outputs("wide"))
+		})
+	}
+}
+
+// A broker handles a request of a throttled connection when the throttle ends, even if the client has closed it.
+func TestKafkasOffsetNeverGoesBackUnderASharedQuota(t *testing.T) {
+	const rate, seconds = 100 * kB, 60
+	for _, percent := range rounds.First(1, []int{150, 115, 200}) { // of the quota, that another producer sends
+		t.Run(fmt.Sprint(percent), func(t *testing.T) {
+			withGateway(t, 1, false, func(t *testing.T, s *fixture) {
+				var latest atomic.Int64
+				s.k.Kfake().Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.OffsetCommit}, Observe: true, Count: -1, When: func(r kmsg.Request) bool {
+					for _, topic := range r.(*kmsg.OffsetCommitRequest).Topics {
+						offset := topic.Partitions[0].Offset
+						assert.GreaterOrEqual(t, offset, latest.Swap(offset))
+					}
+					return true
+				}})
+				s.gateway.setQuota(quota{rate: rate})
+				s.start("a", s.perMessage(func(*marshal.Message) error { return nil }))
+				for range seconds {
+					s.gateway.charge(account{"a", s.k.Addrs()[0]}, rate*percent/100)
+					s.put(0, 1, cycle(1))
+					time.Sleep(time.Second)
+				}
+				assert.True(t, s.logged("throttling this client"))
+				assert.Greater(t, latest.Load(), int64(seconds-10), "commits must keep up")
+				s.awaitCommit(seconds, time.Minute)
+			}, testutil.WithBrokers(1))
 		})
 	}
 }

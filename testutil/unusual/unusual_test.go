@@ -9,7 +9,6 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/rcrowley/go-metrics"
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/rule"
@@ -47,7 +46,6 @@ func (s *summary) add(r result, failed bool) {
 }
 
 func TestMain(m *testing.M) {
-	metrics.UseNilMetrics = true // sarama's meters share a goroutine that never ends
 	m.Run()
 	if total.seeds > 0 {
 		fmt.Printf("unusual: seeds=%d failed=%d unusual_responses=%d delivered=%d lost=%d overlaps=%d regressions=%d\n",

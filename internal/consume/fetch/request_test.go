@@ -6,7 +6,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/rcrowley/go-metrics"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
@@ -280,7 +279,6 @@ func TestLongPollRequestIsReusedOnlyWhileItsPartitionsAreUnchanged(t *testing.T)
 }
 
 func TestNewConnectionMeasuresTheRoundTripTimeAgain(t *testing.T) {
-	metrics.NewMeter().Stop() // starts a goroutine of sarama's metrics that never ends, outside the simulation
 	memnet.Simulate(t, func(t *testing.T) {
 		cluster, err := kfake.NewCluster(kfake.ListenFn(memnet.Of(t).Listen))
 		require.NoError(t, err)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"fmt"
 	"regexp"
 	"strings"
 	"testing"
@@ -265,6 +266,44 @@ func TestSeekMovesAGroupThatIsNotRunning(t *testing.T) {
 		m, c := f.member("w1")
 		f.waitUntilCaughtUp(m, 1)
 		assert.EqualValues(t, 20, c.read.Load(), "only one partition's messages should be redelivered")
+	})
+}
+
+func TestSeekRefusesATimeWithoutAZoneIfItCouldSkipMessages(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		m, _ := f.member("w1")
+		f.waitUntilCaughtUp(m, 1)
+		m.Terminate()
+		began := time.Now().UTC()
+		for range 2 { // a backlog at offsets 20 and 30, after one and two hours
+			time.Sleep(time.Hour)
+			_, err := f.Fill("orders", 3, 10, 10)
+			require.NoError(t, err)
+		}
+		at := func(d time.Duration) string { return began.Add(d).Format("2006-01-02T15:04:05") }
+		for _, c := range []struct {
+			args   string
+			code   int
+			offset int64
+		}{
+			{"-group orders -time " + at(6*time.Hour+30*time.Minute), 2, 20}, // an hour ago in India
+			{"-group orders -time " + at(90*time.Minute), 2, 20},
+			{"-group orders -back " + at(90*time.Minute), 2, 20},
+			{"-group orders -n -time " + at(90*time.Minute), 2, 20},
+			{"-group unknown -force -time " + at(90*time.Minute), 2, 20},
+			{"-group orders -time " + at(30*time.Minute), 0, 20},
+			{"-group orders -time " + at(90*time.Minute) + "Z", 0, 30},
+			{"-group orders -time " + at(30*time.Minute), 0, 20}, // a rewind
+			{"-group orders -time " + fmt.Sprint(began.Add(90*time.Minute).UnixMilli()), 0, 30},
+		} {
+			code, _, errs := f.command(strings.Fields("seek -topic orders " + c.args)...)
+			assert.Equal(t, c.code, code, c.args)
+			assert.Equal(t, c.code != 0, strings.Contains(errs, "could skip messages"), errs)
+			offset, _, err := f.Committed("orders", "orders", 3)
+			require.NoError(t, err)
+			assert.Equal(t, c.offset, offset, c.args)
+		}
 	})
 }
 

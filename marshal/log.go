@@ -178,11 +178,11 @@ func (t *tool) shows(from, since string) (func(*marshal.LogRecord) bool, error) 
 		}
 		name, value, forms = "from", from, "an offset, or a time as in 2006-01-02T15:04:05Z"
 	}
-	at, err := t.requireMoment(name, value, forms)
+	m, err := t.requireMoment(name, value, forms)
 	if err != nil {
 		return nil, err
 	}
-	return func(r *marshal.LogRecord) bool { return !r.Time.Before(at) }, nil
+	return func(r *marshal.LogRecord) bool { return !r.Time.Before(m.at) }, nil
 }
 
 // wants reports whether a record is to be shown, if it is young enough.

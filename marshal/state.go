@@ -336,9 +336,9 @@ func (t *tool) pastTime(value string) (time.Time, error) {
 	if d, ok := parseDuration(value); ok {
 		return time.Now().Add(-d.Abs()), nil
 	}
-	at, err := t.requireMoment("at", value, momentForms)
-	if err == nil && at.After(time.Now()) {
+	m, err := t.requireMoment("at", value, momentForms)
+	if err == nil && m.at.After(time.Now()) {
 		err = usagef("-at %s is in the future; it is now %s", value, time.Now().UTC().Format(time.RFC3339))
 	}
-	return at, err
+	return m.at, err
 }

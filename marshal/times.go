@@ -14,8 +14,9 @@ const momentForms = "a duration such as 2h, or a time as in 2006-01-02T15:04:05Z
 
 // A moment is the value of a flag that names a point in time.
 type moment struct {
-	at   time.Time
-	note string // the assumption that was made, if any
+	at       time.Time
+	note     string // the assumption that was made, if any
+	zoneless bool   // it was read as UTC, but may have been meant as local time
 }
 
 // isBareZero reports whether a moment is a 0 without a unit. As a duration that is now, but people
@@ -32,24 +33,25 @@ func (t *tool) parseMoment(name, value string) (time.Time, error) {
 	if value == "" {
 		return time.Time{}, nil
 	}
-	return t.requireMoment(name, value, momentForms)
+	m, err := t.requireMoment(name, value, momentForms)
+	return m.at, err
 }
 
 // requireMoment is like parseMoment, but refuses "". Its errors recommend forms.
-func (t *tool) requireMoment(name, value, forms string) (time.Time, error) {
+func (t *tool) requireMoment(name, value, forms string) (moment, error) {
 	if d, ok := parseDuration(value); ok && d < 0 {
-		return time.Time{}, usagef("-%s %v: must be positive; it counts back from now", name, d)
+		return moment{}, usagef("-%s %v: must be positive; it counts back from now", name, d)
 	}
 	m, err := readMoment(value, time.Now())
 	switch {
 	case errors.Is(err, errNotAMoment):
-		return time.Time{}, usagef("-%s %s: use %s", name, printable(value), forms)
+		return moment{}, usagef("-%s %s: use %s", name, printable(value), forms)
 	case err != nil:
-		return time.Time{}, usagef("-%s %s: use %s. This value is ambiguous: %v", name, printable(value), forms, err)
+		return moment{}, usagef("-%s %s: use %s. This value is ambiguous: %v", name, printable(value), forms, err)
 	case m.note != "":
 		t.notef("-%s %s %s: %s", name, printable(value), m.note, m.at.Format(time.RFC3339Nano))
 	}
-	return m.at, nil
+	return m, nil
 }
 
 var (
@@ -71,9 +73,9 @@ func readMoment(value string, now time.Time) (moment, error) {
 	case ok && hasZone:
 		return moment{at: at}, nil
 	case ok && unixTime.MatchString(value):
-		return moment{at, "is a Unix time"}, nil
+		return moment{at: at, note: "is a Unix time"}, nil
 	case ok:
-		return moment{at, "has no time zone; using UTC"}, nil
+		return moment{at: at, note: "has no time zone; using UTC", zoneless: true}, nil
 	}
 	if clock, hasZone, ok := parseLayouts(value, clockLayouts); ok {
 		return latestAt(clock, hasZone, now)
@@ -103,7 +105,7 @@ func latestAt(clock time.Time, hasZone bool, now time.Time) (moment, error) {
 	case on(date+1).Sub(now) < time.Hour: // a deadline that a command has printed, or a skewed clock
 		return moment{}, fmt.Errorf("it has no date, so it could be %s or %s", on(date).Format(time.RFC3339), on(date+1).Format(time.RFC3339))
 	}
-	return moment{on(date), "has no date; using the latest"}, nil
+	return moment{at: on(date), note: "has no date; using the latest"}, nil
 }
 
 var (

@@ -227,7 +227,7 @@ func outlook(c Condition) string {
 	case c.Cause == extension.CauseUnproven:
 		return "This may be an outage, so these failures do not count towards -max-attempts until other requests succeed or -max-outage has passed."
 	case c.Kind == "retrying":
-		return "The forwarder gives up on a message after -max-attempts, unless that is 0."
+		return "The forwarder gives up on a message after -max-attempts, unless that is 0, as it is by default without -dead-letter-topic."
 	}
 	return ""
 }

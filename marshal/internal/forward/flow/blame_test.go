@@ -141,3 +141,24 @@ func TestOneErrorAfterTimeoutsMakesNoDeadLetter(t *testing.T) {
 	assert.Equal(t, KeyWaits, send(c, h, Failed, 0).Action)
 	assert.Equal(t, Attempt, send(c, new(History), Failed, 0).Action)
 }
+
+func TestWithoutMaxAttempts502IsACrashOnlyWhileOtherMessagesSucceed(t *testing.T) {
+	c := New(Config{Concurrency: 1, Timeout: timeout, CrashAttempts: 5, MaxOutage: time.Hour})
+	var h History
+	var now time.Duration
+	fail := func() Action {
+		now += 30 * time.Second
+		v := c.End(c.Start(h, 5, now), Result{Outcome: BadGateway, MayBeCrash: true}, now)
+		h = v.History
+		return v.Action
+	}
+	for now < 24*time.Hour {
+		require.Equal(t, Attempt, fail())
+	}
+	for range 20 {
+		send(c, new(History), Accepted, now)
+		require.Equal(t, Attempt, fail())
+	}
+	send(c, new(History), Accepted, now)
+	assert.Equal(t, DeadLetter, fail())
+}

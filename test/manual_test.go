@@ -2,7 +2,9 @@ package test
 
 import (
 	"context"
+	"fmt"
 	"math"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -260,6 +262,32 @@ func TestSeekEndsAManualClaim(t *testing.T) {
 		eventually(t, "a to release the partition", func() bool { return m1.GetPartitionClaim("t", 0).ClientID != "a" })
 		assert.EqualValues(t, 3, m1.GetLastPartitionClaim("t", 0).LastOffset)
 	})
+}
+
+func TestClaimSucceedsRightAfterASeekHasEndedTheManualClaim(t *testing.T) {
+	for _, partition := range []int32{0, -1} {
+		simulateSubtest(t, fmt.Sprint(partition), func(t *testing.T) {
+			b := newEnv(t)
+			b.CreateFilled("t", 100)
+			m, operator := b.marshaler("a"), b.marshaler("operator")
+			claim, err := m.Claim(within(t, patience), "t", partition)
+			require.NoError(t, err)
+			for offset := range int64(30) { // the call races with the release of the claim that the seek has started
+				var seeking sync.WaitGroup
+				seeking.Go(func() { assert.NoError(t, operator.Seek(within(t, patience), "t", 0, offset)) })
+				<-claim.Context().Done()
+				claim, err = m.Claim(within(t, patience), "t", partition)
+				seeking.Wait()
+				require.NoError(t, err)
+				for msg, err := range claim.Messages(within(t, patience)) {
+					require.NoError(t, err)
+					require.Equal(t, offset, msg.Offset)
+					require.NoError(t, msg.Commit())
+					break
+				}
+			}
+		})
+	}
 }
 
 func TestManualClaimAttemptEndsWithItsContext(t *testing.T) {

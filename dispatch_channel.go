@@ -328,3 +328,6 @@ func (d *dispatcher) takeBack(m *Message) {
 	p.unsent = append([]*Message{m}, p.unsent...)
 	home.ready.first(p)
 }
+
+// mayBeAwaited reports whether the application can be waiting on ConsumeChannel. Only a message would reveal that.
+func (d *dispatcher) mayBeAwaited() bool { return d.pumping.Load() && len(d.channel) == 0 }

@@ -11,10 +11,11 @@ import (
 )
 
 // LivenessHandler returns a handler for a liveness probe. It responds with 503 and the reason while
-// [Marshaler.Healthy] reports a problem that a restart can fix: [ErrStalled] or [ErrTerminated].
+// [Marshaler.Healthy] reports a problem that a restart may fix: [ErrStalled] or [ErrTerminated].
 // Otherwise it responds with 200, even during a Kafka outage. A partition that is paused at MaxInFlight
 // does not count, because its handler may only be slow. Set [ConsumerOptions.StallTimeout] to detect a
-// hung handler, or an application that has stopped reading.
+// hung handler, or an application that has stopped reading. A loop that waits that long for its store
+// fails the probe too, so an outage of the store can restart all workers.
 func (m *Marshaler) LivenessHandler() http.Handler { return m.probe(ErrStalled, ErrTerminated) }
 
 // ReadinessHandler returns a handler for a readiness probe. It responds with 200 while the member
@@ -65,6 +66,9 @@ func (c *Consumer) healthErrors() []error {
 	errs = append(errs, c.runErrors(c.m.cluster.clock.Mono())...)
 	errs = append(errs, c.lifecycle.Problems()...)
 	if err := c.monitor.Problem(c.m.cluster.clock.Now().Mono); err != nil {
+		if c.dispatcher.mayBeAwaited() {
+			err = fmt.Errorf("%w; its loop may only be idle, waiting on ConsumeChannel; the next message or a restart clears this", err)
+		}
 		errs = append(errs, err)
 	}
 	for _, p := range c.startedPartitions() {

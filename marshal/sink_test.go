@@ -353,6 +353,46 @@ func TestWorkersThatKeepReadingGetTheirSharesBackAfterAnOutage(t *testing.T) {
 	})
 }
 
+// Some messages do not need the store, so a commit does not show that the worker has recovered.
+func TestWorkerThatAloneCannotReachTheStoreGetsNoPartitionBackByCommitting(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newSinkFleet(t, 4)
+		for _, client := range []string{"a", "b"} {
+			f.workers[client] = f.start(client, timeOutSoon, func(msg *marshal.Message) {
+				if client == "b" || string(msg.Value) == "irrelevant" {
+					_ = msg.Commit() // this fails if the partition has just moved
+				}
+			})
+		}
+		time.Sleep(5 * time.Second)
+		own := slices.DeleteFunc(f.workers["a"].State().Keys, func(k marshal.KeyState) bool { return k.Client != "a" })
+		require.Len(t, own, 2)
+		f.write(own[0].Partition, "good")
+		for range 4 {
+			time.Sleep(15 * time.Second)
+			f.write(own[1].Partition, "irrelevant")
+			assert.Equal(t, "b", f.workers["a"].State().Keys[own[0].Partition].Client)
+		}
+	})
+}
+
+func TestHealthySaysThatAChannelLoopWithoutPartitionsMayOnlyBeIdle(t *testing.T) {
+	const idle = "its loop may only be idle, waiting on ConsumeChannel; the next message or a restart clears this"
+	for name, read := range readings {
+		simulateSubtest(t, name, func(t *testing.T) {
+			f := newSinkFleet(t, 1)
+			f.read = read
+			a := f.start("a", timeOutSoon, func(*marshal.Message) { f.hang("a") })
+			f.send(0, "good")
+			time.Sleep(2 * time.Second)
+			f.aggregate("b", timeOutSoon, 1)
+			time.Sleep(15 * time.Second)
+			require.ErrorIs(t, a.Healthy(), marshal.ErrStalled)
+			assert.Equal(t, name == "channel", strings.Contains(a.Healthy().Error(), idle), a.Healthy())
+		})
+	}
+}
+
 func TestPartitionMovesAgainOnceItHasRecovered(t *testing.T) {
 	for name, c := range map[string]struct {
 		backlog, buffer int

@@ -40,11 +40,10 @@ func (m *Monitor) GaveUp(now time.Duration) {
 	}
 }
 
-// ClearsMarks reports, once, that it is time to clear those marks. That is when a trial would begin, after an outage
-// or if the application commits again.
+// ClearsMarks reports, once, that it is time to clear those marks. That is when a trial would begin, and only
+// after an outage. A commit proves nothing, because some messages may not need the store.
 func (m *Monitor) ClearsMarks(now time.Duration) bool {
-	k, wait := m.marks, firstTrialAfter(m.config.StallTimeout)
-	if k.gaveUpAt == 0 || now-k.gaveUpAt < wait || !k.outage && m.conditions.committedAt < k.gaveUpAt+wait/2 {
+	if !m.marks.outage || now-m.marks.gaveUpAt < firstTrialAfter(m.config.StallTimeout) {
 		return false
 	}
 	m.marks = marks{}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/consume/reader"
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/suggest"
 )
 
 // Peek returns the message at an offset, without affecting any group. It needs Read on the topic.
@@ -47,7 +48,7 @@ func (a *Admin) findTopic(ctx context.Context, topic string) (t kafka.Topic, err
 	}
 	if errors.Is(err, kafka.ErrUnknownTopic) {
 		names, _ := a.cluster.client.TopicNames(ctx) // only for suggestions
-		return t, notFound("topic", topic, "the cluster", names)
+		return t, notFound("topic", topic, "the cluster", suggest.Similar(topic, names))
 	}
 	return t, prefixed(err)
 }

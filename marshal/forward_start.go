@@ -209,5 +209,5 @@ func (w *forwardWorker) findOutputTopic(ctx context.Context) error {
 	names = slices.DeleteFunc(names, func(other string) bool {
 		return other == *w.tool.topic || other == w.runOptions.DeadLetterTopic || slices.Contains(w.topics, other)
 	})
-	return fmt.Errorf("%w%s", err, suggest.Hint(name, names))
+	return fmt.Errorf("%w%s", err, suggest.Hint(name, suggest.Similar(name, names)))
 }

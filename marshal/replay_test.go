@@ -395,3 +395,22 @@ func TestDeadLettersCommandTimesOutWithoutProgress(t *testing.T) {
 		assert.Contains(t, s.fails(3, "deadletters -timeout 3s"), "no progress for 3s (-timeout)")
 	})
 }
+
+func TestMissingDeadLetterTopicGetsOnlySimilarAndPossibleSuggestions(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "orders.dlq"})
+		s.produce("a=good")
+		s.waitForCommit(1)
+		for _, line := range []string{
+			"deadletters", "replay", "deadletters -dead-letter-topic orders2", "deadletters -dead-letter-topic __marshal2",
+		} {
+			out := s.fails(1, line)
+			assert.Contains(t, out, "there is no topic", line)
+			assert.NotContains(t, out, "did you mean", line)
+		}
+		assert.NotContains(t, s.succeeds("why"), "did you mean")
+
+		require.NoError(t, s.CreateTopic("orders-dlq", 1, nil))
+		assert.Contains(t, s.fails(1, "deadletters"), `did you mean "orders-dlq"?`)
+	})
+}

@@ -116,6 +116,19 @@ func TestAMisspelledDeadLetterTopicIsReportedWithTheNearestName(t *testing.T) {
 	})
 }
 
+func TestAMissingDeadLetterTopicIsReportedWithoutUnlikeTopicsOrInputs(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		b := runEnv(t, "k")
+		require.NoError(t, b.CreateTopic("payments", 1, nil))
+		require.NoError(t, b.CreateTopic("t.e", 1, nil))
+		o := quickCommits
+		o.TopicPattern = regexp.MustCompile(`^t\.e$`)
+		w := b.runWorker("a", o, marshal.RunOptions{DeadLetterTopic: "t.d"}, rejectAll)
+		require.True(t, w.logs.WaitFor("warning", "topic t.d is missing"))
+		assert.False(t, w.logs.Has("warning", "did you mean"), w.logs.Lines())
+	})
+}
+
 func TestAMisspelledDeadLetterTopicIsReportedUnderExactlyOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t)

@@ -17,6 +17,23 @@ const (
 // Nearest returns up to three candidates, the most similar first. If some differ from name only by
 // a likely typo, it returns no others.
 func Nearest(name string, candidates []string) []string {
+	if names := Similar(name, candidates); len(names) > 0 {
+		return names
+	}
+	return closest(name, candidates)
+}
+
+// Similar is like Nearest, but returns only candidates that differ from name by a likely typo. Use it where the
+// name may well be right, as for a topic that nobody has created yet.
+func Similar(name string, candidates []string) []string {
+	want := fold(name)
+	return closest(name, slices.DeleteFunc(slices.Clone(candidates), func(c string) bool {
+		got := fold(c)
+		return distance(want, got) > max(2, len(want)/3, len(got)/3) && !strings.Contains(strings.ToLower(c), string(want))
+	}))
+}
+
+func closest(name string, candidates []string) []string {
 	want := fold(name)
 	distances := map[string]int{}
 	for _, c := range candidates {
@@ -27,12 +44,6 @@ func Nearest(name string, candidates []string) []string {
 	names := slices.SortedFunc(maps.Keys(distances), func(a, b string) int {
 		return cmp.Or(cmp.Compare(distances[a], distances[b]), cmp.Compare(a, b))
 	})
-	likely := slices.DeleteFunc(slices.Clone(names), func(c string) bool {
-		return distances[c] > max(2, len(want)/3) && !strings.Contains(strings.ToLower(c), string(want))
-	})
-	if len(likely) > 0 {
-		names = likely
-	}
 	return names[:min(len(names), maxNames)]
 }
 

@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"context"
 	"net"
 	"strings"
 	"sync"
@@ -93,5 +94,18 @@ func TestARequestAvoidsAThrottledConnectionIfAnotherIsIdle(t *testing.T) {
 		require.NoError(t, calls[kmsg.Produce](t.Context(), k.client))
 		require.NoError(t, calls[kmsg.Metadata](t.Context(), k.client))
 		assert.Zero(t, time.Since(began))
+	})
+}
+
+func TestCommitThatIsGivenUpDuringAThrottleNeverArrives(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		k := newFaultyCluster(t, 1)
+		require.NoError(t, k.commitMerged(t, time.Second, 0, 1))
+		k.client.pool(k.ListenAddrs()[0]).expire(time.Now().Add(time.Nanosecond)) // so that the next requests share one connection
+		k.throttleAppends(t, IOLimit/2)
+		require.NoError(t, calls[kmsg.Produce](t.Context(), k.client))
+		require.ErrorIs(t, k.commitMerged(t, IOLimit/4, 0, 2), context.DeadlineExceeded)
+		time.Sleep(IOLimit)
+		assert.EqualValues(t, 1, k.committed(t, 0))
 	})
 }

@@ -228,7 +228,7 @@ func TestKafkasOffsetNeverGoesBackUnderASharedQuota(t *testing.T) {
 					time.Sleep(time.Second)
 				}
 				assert.True(t, s.logged("throttling this client"))
-				assert.Greater(t, latest.Load(), int64(seconds-10), "commits must keep up")
+				assert.False(t, s.logged("OffsetCommit at"), "no commit should be overdue")
 				s.awaitCommit(seconds, time.Minute)
 			}, testutil.WithBrokers(1))
 		})

@@ -9,13 +9,12 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/consume/reader"
 	"github.com/kafka-marshal/marshal/internal/kafka"
-	"github.com/kafka-marshal/marshal/internal/suggest"
 )
 
 // Peek returns the message at an offset, without affecting any group. It needs Read on the topic.
 // It returns a [*NotFoundError] for an unknown topic or partition, and for an offset that holds no
-// message. It also returns messages of open and aborted transactions, unless the cluster was dialed
-// with a properties file that sets isolation.level=read_committed.
+// message. It also returns messages of open and aborted transactions, unless the configuration in
+// [WithSaramaConfig] has sarama.ReadCommitted, as from a properties file with isolation.level=read_committed.
 func (a *Admin) Peek(ctx context.Context, topic string, partition int32, offset int64) (found *sarama.ConsumerMessage, err error) {
 	err = a.call(ctx, func(ctx context.Context) error {
 		ctx, release := a.cluster.client.HoldMerged(ctx)
@@ -48,7 +47,7 @@ func (a *Admin) findTopic(ctx context.Context, topic string) (t kafka.Topic, err
 	}
 	if errors.Is(err, kafka.ErrUnknownTopic) {
 		names, _ := a.cluster.client.TopicNames(ctx) // only for suggestions
-		return t, notFound("topic", topic, "the cluster", suggest.Similar(topic, names))
+		return t, notFound("topic", topic, "the cluster", names)
 	}
 	return t, prefixed(err)
 }

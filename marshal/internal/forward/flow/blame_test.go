@@ -162,3 +162,17 @@ func TestWithoutMaxAttempts502IsACrashOnlyWhileOtherMessagesSucceed(t *testing.T
 	send(c, new(History), Accepted, now)
 	assert.Equal(t, DeadLetter, fail())
 }
+
+func TestWithoutMaxAttemptsErrorsOfARestartingServiceDoNotHideACrash(t *testing.T) {
+	c := New(Config{Concurrency: 1, Timeout: timeout, CrashAttempts: 5})
+	var poison History
+	for range 6 {
+		require.Equal(t, KeyWaits, send(c, &poison, Broken, 0).Action)
+		send(c, &poison, Failed, 0)
+		send(c, new(History), Accepted, 0)
+	}
+	cleared := poison
+	send(c, &cleared, Failed, 0)
+	assert.Equal(t, turns.Any, cleared.Company(), "a working service has survived the message")
+	assert.Equal(t, DeadLetter, send(c, &poison, Broken, 0).Action)
+}

@@ -34,6 +34,12 @@ func (t throttle) remaining() time.Duration {
 	return max(time.Until(t.until), 0)
 }
 
+// worthAvoiding reports whether a request would be overdue, but not on a new connection. Opening one takes
+// ApiVersions and Metadata, so if the broker throttles those, any number of dials would not help.
+func (t throttle) worthAvoiding() bool {
+	return t.remaining() >= IOLimit && t.cause != kmsg.ApiVersions && t.cause != kmsg.Metadata
+}
+
 // String describes the throttle and names the quotas that can have caused it.
 func (t throttle) String() string {
 	quotas := "request_percentage quota"

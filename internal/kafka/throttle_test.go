@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"context"
+	"encoding/binary"
 	"net"
 	"strings"
 	"sync"
@@ -107,5 +108,25 @@ func TestCommitThatIsGivenUpDuringAThrottleNeverArrives(t *testing.T) {
 		require.ErrorIs(t, k.commitMerged(t, IOLimit/4, 0, 2), context.DeadlineExceeded)
 		time.Sleep(IOLimit)
 		assert.EqualValues(t, 1, k.committed(t, 0))
+	})
+}
+
+func TestCommitsOpenFewConnectionsIfNewOnesAreThrottledToo(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		k := newFaultyCluster(t, 1)
+		require.NoError(t, k.commitMerged(t, time.Second, 0, 0))
+		k.wire.intercept(func(_ net.Conn, key int16, frame []byte) bool {
+			clock.Sleep(t.Context(), 5*time.Millisecond)
+			if key == int16(kmsg.Metadata) || key == int16(kmsg.OffsetCommit) {
+				binary.BigEndian.PutUint32(frame[9:], 5000) // ThrottleMillis, which follows the header
+			}
+			return false
+		})
+		const commits = 10
+		before := k.wire.count()
+		for offset := range int64(commits) {
+			require.NoError(t, k.commitMerged(t, time.Minute, 0, offset))
+		}
+		assert.Less(t, k.wire.count()-before, commits)
 	})
 }

@@ -158,7 +158,7 @@ func TestClientWorksAgainstARealKafkaCluster(t *testing.T) {
 		assert.Equal(t, "m", cs[0].Metadata)
 
 		cfg := sarama.NewConfig()
-		cfg.Version = sarama.V2_8_0_0
+		cfg.Version, cfg.MetricRegistry = sarama.V2_8_0_0, NewMetricRegistry()
 		g, err := sarama.NewConsumerGroup(realBrokers(t), group, cfg)
 		require.NoError(t, err)
 		h := &idleGroupHandler{joined: make(chan struct{})}

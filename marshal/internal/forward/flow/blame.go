@@ -141,16 +141,13 @@ func (s suspicion) isProven(now traffic) bool {
 
 // clearsSuspicion reports whether an outcome shows that the service survives the message. A refusal does so only
 // while the service is working, because one that has just restarted may refuse everything unread. A message that
-// is always refused would otherwise hold up all others each time that it is sent alone. If failures count towards
-// no limit, they are treated like refusals, or they could hide a crash for ever.
-func clearsSuspicion(o Outcome, working, failuresAreFree bool) bool {
+// is always refused would otherwise hold up all others each time that it is sent alone.
+func clearsSuspicion(o Outcome, working bool) bool {
 	switch o {
 	case Broken, Down, Abandoned:
 		return false
 	case Deferred, Throttled, Unavailable:
 		return working
-	case Failed, TimedOut, BadGateway:
-		return working || !failuresAreFree
 	}
 	return true
 }

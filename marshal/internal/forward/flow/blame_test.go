@@ -166,13 +166,31 @@ func TestWithoutMaxAttempts502IsACrashOnlyWhileOtherMessagesSucceed(t *testing.T
 func TestWithoutMaxAttemptsErrorsOfARestartingServiceDoNotHideACrash(t *testing.T) {
 	c := New(Config{Concurrency: 1, Timeout: timeout, CrashAttempts: 5})
 	var poison History
-	for range 6 {
-		require.Equal(t, KeyWaits, send(c, &poison, Broken, 0).Action)
-		send(c, &poison, Failed, 0)
+	crash := func(attempt int) Action {
 		send(c, new(History), Accepted, 0)
+		v := c.End(c.Start(poison, attempt, 0), Result{Outcome: Broken}, 0)
+		poison = v.History
+		send(c, &poison, Failed, 0)
+		return v.Action
 	}
-	cleared := poison
-	send(c, &cleared, Failed, 0)
-	assert.Equal(t, turns.Any, cleared.Company(), "a working service has survived the message")
-	assert.Equal(t, DeadLetter, send(c, &poison, Broken, 0).Action)
+	for range 100 {
+		require.Equal(t, KeyWaits, crash(4), "Run counts no attempts during an outage")
+	}
+	for attempt := range 20 {
+		require.Equal(t, KeyWaits, crash(5+attempt))
+	}
+	assert.Equal(t, DeadLetter, crash(25))
+}
+
+// A suspect is sent alone, so one that stayed a suspect while it hangs would hold up all other messages.
+func TestWithoutMaxAttemptsAFailureClearsASuspect(t *testing.T) {
+	for _, failure := range []Outcome{Failed, TimedOut, BadGateway} {
+		c := New(Config{Concurrency: 1, Timeout: timeout, CrashAttempts: 5})
+		var h History
+		send(c, &h, Broken, 0)
+		send(c, &h, Broken, 0)
+		require.Equal(t, turns.Alone, h.Company())
+		send(c, &h, failure, 0)
+		assert.Equal(t, turns.Any, h.Company())
+	}
 }

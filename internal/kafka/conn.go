@@ -79,9 +79,7 @@ func (n *conn) close() {
 
 // exchange sends r and waits up to timeout for the response. The error is Refused if nothing was sent.
 func (n *conn) exchange(ctx context.Context, r *request, timeout time.Duration) (kmsg.Response, error) {
-	// A broker handles a request when the throttle ends, even if the connection has been closed by then. So a
-	// commit waits here, where it can still be given up.
-	if wait := n.throttle.remaining(); wait > 0 && r.isCommit() {
+	if wait := r.delayOn(n); wait > 0 {
 		clock.Sleep(ctx, wait)
 	}
 	if err := ctx.Err(); err != nil {

@@ -130,3 +130,25 @@ func TestCommitsOpenFewConnectionsIfNewOnesAreThrottledToo(t *testing.T) {
 		assert.Less(t, k.wire.count()-before, commits)
 	})
 }
+
+// A backup that raced with the commit could arrive after the next one.
+func TestCommitThatWaitsForAThrottleIsNotOverdue(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		k := newFaultyCluster(t, 1)
+		require.NoError(t, k.commitMerged(t, time.Second, 0, 1))
+		k.client.pool(k.ListenAddrs()[0]).expire(time.Now().Add(time.Nanosecond)) // so that the next requests share one connection
+		k.throttleAppends(t, IOLimit*9/10)
+		require.NoError(t, calls[kmsg.Produce](t.Context(), k.client))
+		k.wire.delay(t, kmsg.OffsetCommit, 0, IOLimit/4)
+		before := k.wire.count()
+		require.NoError(t, k.commitMerged(t, time.Minute, 0, 2))
+		assert.Equal(t, before, k.wire.count(), "connections")
+	})
+}
+
+// Transactions and heartbeats have deadlines, and stall if they take such a connection while a quicker one can be had.
+func TestOnlyCommitsAcceptALongThrottleOfMetadata(t *testing.T) {
+	n := &conn{throttle: throttle{length: time.Hour, until: time.Now().Add(time.Hour), cause: kmsg.Metadata}}
+	assert.True(t, need{forCommit: true}.metBy(n))
+	assert.False(t, need{prompt: true}.metBy(n))
+}

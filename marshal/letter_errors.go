@@ -9,12 +9,10 @@ import (
 	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 )
 
-const (
-	shownCauses     = 20
-	shownErrorRunes = 200
-)
+const shownCauses = 20
 
-// errorTable returns the lines of a table that counts dead letters by error.
+// errorTable returns the lines of a table that counts dead letters by error. It shows whole errors,
+// because they often differ only in the cause at their end.
 func errorTable(summary *deadletters.Summary) []string {
 	rows, now := [][]string{{"COUNT", "OLDEST", "NEWEST", "EXAMPLE", "ERROR"}}, time.Now()
 	causes, other := summary.Causes(shownCauses)
@@ -23,7 +21,7 @@ func errorTable(summary *deadletters.Summary) []string {
 	}
 	for _, c := range causes {
 		rows = append(rows, []string{
-			fmt.Sprint(c.Count), ago(now, c.Oldest), ago(now, c.Newest), messageName(c.Example), escape(shorten(c.Error, shownErrorRunes, "*")),
+			fmt.Sprint(c.Count), ago(now, c.Oldest), ago(now, c.Newest), messageName(c.Example), escape(c.Error),
 		})
 	}
 	return tableLines(rows)
@@ -77,14 +75,6 @@ const unmatchedText = "not matched by the filters, and left waiting"
 // messageName returns "orders/3 offset 1042".
 func messageName(o deadletter.Origin) string {
 	return fmt.Sprintf("%s offset %d", keyName(o.Topic, o.Partition), o.Offset)
-}
-
-// shorten cuts a text that has more than a number of runes, and appends mark to it.
-func shorten(text string, runes int, mark string) string {
-	if short := fmt.Sprintf("%.*s", runes, text); len(short) < len(text) {
-		return short + mark
-	}
-	return text
 }
 
 func tableLines(rows [][]string) []string {

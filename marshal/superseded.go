@@ -136,9 +136,9 @@ func (l *lister) listSuperseded(ctx context.Context, admin *marshal.Admin) error
 			return l.fail(ctx, admin, err)
 		}
 		if source := originOf(letter.DeadLetter); len(found) < shownSuperseded {
-			key := shorten(string(letter.Record.Key), shownKeyRunes, "…")
+			key := shortKey(letter.Record.Key)
 			found = append(found, row{source, []string{
-				messageName(source), fmt.Sprint("offset ", letter.By), escape(key), escape(shorten(deadletter.Readable(letter.Error), shownErrorRunes, "*")),
+				messageName(source), fmt.Sprint("offset ", letter.By), escape(key), escape(deadletter.Readable(deadletter.Shorten(letter.Error))),
 			}})
 		}
 	}
@@ -164,4 +164,12 @@ func (l *lister) listSuperseded(ctx context.Context, admin *marshal.Admin) error
 	return printLines(l.stdout, append(lines, "", supersededAdvice,
 		"For events, preview a replay: marshal replay -n"+l.selection(),
 		"For states, preview a replay without these: marshal replay -n -no-superseded"+l.selection()))
+}
+
+// shortKey cuts a key that is too long for a table.
+func shortKey(key []byte) string {
+	if short := fmt.Sprintf("%.*s", shownKeyRunes, key); len(short) < len(key) {
+		return short + "…"
+	}
+	return string(key)
 }

@@ -19,6 +19,9 @@ const (
 	maxMessageBytes = "max.message.bytes"
 )
 
+// remoteStorage is read only for the retention of dead letters.
+const remoteStorage = "remote.storage.enable"
+
 const (
 	wantedReplicas  = 3
 	defaultReplicas = -1 // the broker's default.replication.factor

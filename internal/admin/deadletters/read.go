@@ -112,7 +112,16 @@ func (f Filter) Match(w Waiting) bool {
 
 // matchesError reports whether an error contains a pattern, as it is stored or as a Summary shows it.
 func matchesError(text, pattern string) bool {
-	return containsPattern(text, pattern) || containsPattern(deadletter.Readable(text), pattern)
+	return containsPattern(text, pattern) || containsPattern(deadletter.Readable(text), pattern) ||
+		isWhole(deadletter.Readable(text[:min(len(text), deadletter.MaxError)]), pattern)
+}
+
+// isWhole reports whether pattern has the form ^...$, and describes all of text.
+func isWhole(text, pattern string) bool {
+	const edge = "\xff\x00" // no text has it
+	inner, starts := strings.CutPrefix(pattern, "^")
+	inner, ends := strings.CutSuffix(inner, "$")
+	return starts && ends && containsPattern(edge+text+edge, edge+inner+edge)
 }
 
 // containsPattern is like strings.Contains, but each * in pattern stands for any text.

@@ -30,7 +30,11 @@ type Retention struct {
 
 // ParseRetention reads a topic's settings. One that is missing or has no effect sets no limit.
 func ParseRetention(settings map[string]string) Retention {
-	policy := cmp.Or(settings["cleanup.policy"], "delete")
+	// An empty policy keeps everything, except with remote storage.
+	policy, listed := settings["cleanup.policy"]
+	if !listed || settings["remote.storage.enable"] == "true" {
+		policy = cmp.Or(policy, "delete")
+	}
 	r := Retention{Time: -1, Bytes: -1, Compacted: strings.Contains(policy, "compact")}
 	if !strings.Contains(policy, "delete") {
 		return r

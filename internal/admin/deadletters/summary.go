@@ -16,7 +16,7 @@ const (
 
 // Cause counts the dead letters with one error.
 type Cause struct {
-	Error          string // with * for the parts that vary, so it is a valid Filter.Error
+	Error          string // a Filter.Error that selects them; see Summary.Causes
 	Count          int
 	Oldest, Newest time.Time
 	Example        deadletter.Origin // the source of the oldest
@@ -83,7 +83,8 @@ func (s *shape) add(one Cause, parts [][]int) {
 	}
 }
 
-// Causes returns at most limit causes, the most frequent first, and the sum of all others.
+// Causes returns at most limit causes, the most frequent first, and the sum of all others. Their errors have
+// * for the parts that vary. One that is also a part of another error stands between ^ and $.
 func (s *Summary) Causes(limit int) (causes []Cause, other Cause) {
 	for _, sh := range s.shapes {
 		for _, c := range sh.variants {
@@ -99,5 +100,11 @@ func (s *Summary) Causes(limit int) (causes []Cause, other Cause) {
 	for _, c := range causes[limit:] {
 		other.add(c)
 	}
-	return causes[:limit], other
+	shown := slices.Clone(causes[:limit])
+	for i, c := range shown {
+		if slices.ContainsFunc(causes, func(d Cause) bool { return d.Error != c.Error && containsPattern(d.Error, c.Error) }) {
+			shown[i].Error = "^" + c.Error + "$"
+		}
+	}
+	return shown, other
 }

@@ -27,6 +27,9 @@ const (
 	headerError     = "marshal-error"
 )
 
+// headerPartitions is missing from the dead letters of release 0.16.0 and earlier.
+const headerPartitions = "marshal-partitions"
+
 // The headers that a dead letter has from its second round on.
 const (
 	headerRound          = "marshal-round"
@@ -44,7 +47,7 @@ var (
 	firstHeaders  = originHeaders{headerFirstTopic, headerFirstPartition, headerFirstOffset, headerFirstTimestamp}
 
 	ownHeaders = []string{
-		headerTopic, headerPartition, headerOffset, headerTimestamp, headerGroup, headerAttempts, headerError,
+		headerTopic, headerPartition, headerOffset, headerTimestamp, headerGroup, headerAttempts, headerError, headerPartitions,
 		headerRound, headerFirstTopic, headerFirstPartition, headerFirstOffset, headerFirstTimestamp,
 	}
 )
@@ -68,6 +71,8 @@ type Failure struct {
 	Group    string
 	Attempts int
 	Error    string
+
+	Partitions int32 // of the message's topic at that time; 0 if unknown
 }
 
 // Info is the content of a dead letter's headers.
@@ -94,6 +99,7 @@ func Parse(headers []*sarama.RecordHeader) (Info, bool) {
 		}
 		if last[name] = value; name == headerTopic {
 			sets++
+			delete(last, headerPartitions) // an older worker has kept that of an earlier round
 		}
 	}
 	if sets == 0 {
@@ -105,6 +111,7 @@ func Parse(headers []*sarama.RecordHeader) (Info, bool) {
 		First:   last.origin(firstHeaders),
 		Round:   int(min(max(last.number(headerRound, 32), 1)+int64(sets-1), math.MaxInt32)),
 	}
+	info.Partitions = int32(max(last.number(headerPartitions, 32), 0))
 	if info.First.Topic == "" {
 		info.First = first.origin(sourceHeaders)
 	}
@@ -172,6 +179,9 @@ func Headers(m *sarama.ConsumerMessage, f Failure) []sarama.RecordHeader {
 	add(headerGroup, f.Group)
 	add(headerAttempts, strconv.Itoa(f.Attempts))
 	add(headerError, f.Error)
+	if f.Partitions > 0 {
+		add(headerPartitions, strconv.Itoa(int(f.Partitions)))
+	}
 	if earlier, again := Parse(m.Headers); again {
 		add(headerRound, strconv.FormatInt(int64(earlier.Round)+1, 10))
 		addOrigin(firstHeaders, earlier.First)

@@ -11,6 +11,16 @@ import (
 // write to the topic.
 const MaxError = 1024
 
+// Shorten limits an error to MaxError bytes. It leaves out the middle, because a wrapped error has its
+// cause at the end.
+func Shorten(text string) string {
+	const gap = "..."
+	if len(text) <= MaxError {
+		return text
+	}
+	return strings.ToValidUTF8(text[:MaxError/2]+gap+text[len(text)-MaxError/2+len(gap):], "")
+}
+
 // MaxVariants is how many different errors of one shape are kept apart.
 const MaxVariants = 5
 

@@ -75,6 +75,9 @@ type PartitionStats struct {
 	// the timestamp is missing or in the future. For a message that has not been fetched, as in a paused
 	// partition or behind an open transaction, it is an estimate that can be too low.
 	LagTime time.Duration
+	// Expired reports that retention has passed Position. If this worker has fetched the unfinished messages
+	// that Kafka no longer has, a crash loses them.
+	Expired bool
 }
 
 // ReaderStats is the result of [Reader.Stats].

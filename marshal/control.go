@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -51,14 +52,18 @@ why names the offset that blocks a partition, and marshal peek shows its message
 undoes the skip, and a later marshal seek cancels it. A skip cancels a handler of Run, but cannot
 interrupt a worker's own loop. Restart a worker that stays stuck.
 
-  marshal skip -group billing -topic orders -partition 3 -offset 1207 -reason "invalid JSON"
+With -dead-letter, the message is first written to the group's dead-letter topic, so that it is counted
+and can be replayed after a fix. That needs Read permission on its topic, and Read and Write permission
+on the dead-letter topic. If the write fails, nothing is skipped.
+
+  marshal skip -group billing -topic orders -partition 3 -offset 1207 -dead-letter -reason "invalid JSON"
 `
 	aboutControls = `
 The command briefly joins the group, and returns once it is in effect. Repeating it is safe.
 marshal log shows who gave it and why.
 
 With -o json, the output is one object. "action", "group", "topic", "partition", "offset", "client",
-"by", "reason" and "dry_run" repeat the request. The other fields are:
+"by", "reason", "dry_run" and "dead_letter" repeat the request. The other fields are:
   "changed"     it was recorded (with -n, would be); false if it was refused or already in effect
   "in_effect"   the members concerned obey it
   "partitions"  what it applies to, with the current owner in "client"; "stays" says why a drain
@@ -70,20 +75,21 @@ With -o json, the output is one object. "action", "group", "topic", "partition",
 
 Exit code 0: it is in effect (with -n, could be),
 1: a name or the offset does not exist, a member is too old, or it was not confirmed in time,
-2: usage error, 3: the brokers or the coordination topic could not be read or written.
+2: usage error, 3: the brokers or a topic could not be read or written.
 `
 )
 
 // controlReport is the JSON output of a control command.
 type controlReport struct {
-	Action    string `json:"action"`
-	Group     string `json:"group"`
-	Topic     string `json:"topic,omitempty"`
-	Partition *int   `json:"partition,omitempty"`
-	Offset    *int64 `json:"offset,omitempty"`
-	Client    string `json:"client,omitempty"`
-	Reason    string `json:"reason,omitempty"`
-	DryRun    bool   `json:"dry_run"`
+	Action     string `json:"action"`
+	Group      string `json:"group"`
+	Topic      string `json:"topic,omitempty"`
+	Partition  *int   `json:"partition,omitempty"`
+	Offset     *int64 `json:"offset,omitempty"`
+	Client     string `json:"client,omitempty"`
+	Reason     string `json:"reason,omitempty"`
+	DryRun     bool   `json:"dry_run"`
+	DeadLetter bool   `json:"dead_letter,omitempty"`
 	marshal.ControlResult
 	Error string `json:"error,omitempty"`
 }
@@ -119,6 +125,7 @@ func (c *controller) parseFlags(args []string) error {
 	case "skip":
 		f.StringVar(&c.Topic, "topic", "", "`name` of the topic")
 		c.Partition, c.Offset = f.Int("partition", 0, "`number` of the partition"), f.Int64("offset", 0, "`offset` of the message")
+		f.BoolVar(&c.DeadLetter, "dead-letter", false, "write the message to the group's dead-letter topic first")
 		required = append(required, "partition", "offset")
 	default:
 		f.StringVar(&c.Topic, "topic", "", "`name` of the topic")
@@ -154,6 +161,9 @@ func (c *controller) call(ctx context.Context, admin *marshal.Admin) (marshal.Co
 		return admin.Drain(ctx, c.Group, c.Client, o)
 	case "undrain":
 		return admin.Undrain(ctx, c.Group, c.Client, o)
+	}
+	if c.DeadLetter {
+		return admin.SkipToDeadLetter(ctx, c.Group, c.Topic, int32(*c.Partition), *c.Offset, o)
 	}
 	return admin.Skip(ctx, c.Group, c.Topic, int32(*c.Partition), *c.Offset, o)
 }
@@ -203,7 +213,8 @@ func (c *controller) run(ctx context.Context, admin *marshal.Admin) (err error) 
 
 // failure selects the exit code of an error.
 func (c *controller) failure(err error) error {
-	if _, missing := errors.AsType[*marshal.NotFoundError](err); missing || c.Changed || errors.Is(err, marshal.ErrMemberTooOld) {
+	if _, missing := errors.AsType[*marshal.NotFoundError](err); missing || c.Changed || errors.Is(err, marshal.ErrMemberTooOld) ||
+		errors.Is(err, deadletters.ErrNoTopic) {
 		return adminError(err)
 	}
 	return &unreadableError{adminError(err)}

@@ -28,7 +28,7 @@ A dead letter is superseded if its partition has a later message with the same k
 replay -no-superseded. To find out, the command reads the source partitions for at most 5s. If that
 is too short, or it lacks Read permission on them, it says so and shows the rest. -superseded reads
 them for as long as it takes, and lists only the superseded dead letters. If retention has removed
-a message, the answer may be unknown, and replay -no-superseded then leaves it out too.
+a message or its topic has grown, the answer may be unknown, and replay -no-superseded then leaves it out too.
 ` + supersededAdvice + `
 
 With -json, each dead letter is one line, with the exact bytes of its record in the dead-letter topic:
@@ -63,9 +63,9 @@ type lister struct {
 	*letterTool
 	onlySuperseded bool
 
-	found                          deadletters.Tally // the dead letters that match the filter
-	superseded, expired, unchecked int               // among them
-	compareErr                     error             // why some are unchecked
+	found                                 deadletters.Tally // the dead letters that match the filter
+	superseded, expired, moved, unchecked int               // among them
+	compareErr                            error             // why some are unchecked
 }
 
 func deadLetters(ctx context.Context, args []string, stdout, stderr io.Writer) error {

@@ -104,8 +104,8 @@ func (t *letterTool) discardFailure(ctx context.Context, r *discardReport, err e
 	case err == nil && (r.Replaying == 0 || r.DryRun):
 		return nil
 	case err == nil:
-		return fmt.Errorf("could not discard %s of an unfinished replay; let it finish, or end it for one message with marshal skip",
-			count(r.Replaying, "dead letter"))
+		return fmt.Errorf("could not discard %s of an unfinished replay; let it finish, or end it for one message with marshal skip, or for all with: %s",
+			count(r.Replaying, "dead letter"), t.cancelCommand())
 	case r.Discarded > 0, missing, errors.Is(err, deadletters.ErrNoTopic), errors.Is(err, ctl.ErrScattered), errors.Is(err, marshal.ErrMemberTooOld):
 		return t.explain(ctx, err)
 	}

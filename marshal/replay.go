@@ -11,13 +11,15 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
+	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 )
 
 const aboutReplay = `
 Hands the messages of a group's waiting dead letters to its workers again, and waits for the outcome.
 Each partition's owner reads the original message and passes it to the handler of Run. Other groups
 see nothing. A message that fails again is a new dead letter; a second run repeats no other message.
-If the command is interrupted, run it again to continue.
+If the command is interrupted, the workers go on. Run it again to follow them, or with -cancel to end
+all of the group's replays, whose remaining dead letters then stay waiting.
 
 If retention has removed a message, its owner rebuilds it from the dead letter. For that the workers
 need Read permission on the dead-letter topic.
@@ -26,14 +28,18 @@ A replayed message can be OLDER than messages that its key has seen since, and o
 effect. -n counts these superseded messages, and -no-superseded leaves them out. Both flags read the
 source partitions, which needs Read permission on them. marshal deadletters -superseded lists them.
 ` + supersededAdvice + `
-Any other expired message with a key is possibly superseded, because a later one may have expired too.
--no-superseded leaves it out as well, and then exits with code 1.
+Any other message with a key is possibly superseded if it has expired, or if its topic has gained
+partitions since. -no-superseded leaves it out as well, and then exits with code 1.
+
+Without -force, a dead letter whose replay may do harm stays waiting. The messages of a compacted topic
+are states, so -no-superseded applies to them; finding that out needs DescribeConfigs permission. A dead
+letter that is older than the group's history in the coordination topic may have been dealt with already.
 
   marshal replay -group billing -n
   marshal replay -group billing -error "connection refused" -since 12h -no-superseded
 
 With -topic, -partition and -offset, it replays one message, each time it is run. The message needs
-no dead letter, so this also undoes marshal skip and marshal discard.
+no dead letter, so this also undoes marshal skip and marshal discard. It needs no -force.
 
   marshal replay -group billing -topic orders -partition 3 -offset 1042
 
@@ -43,24 +49,27 @@ With -json, the output is one object. "group", "by", "reason" and "dry_run" repe
   "pending"       not finished yet; with -n, would be replayed
   "handled", "failed_again"
   "skipped"       skipped or discarded by an operator while the command ran
-  "omitted"       left out by -no-superseded
+  "omitted"       left out, because their replay may do harm
   "differs"       the source offset holds another message now
   "gone"          the source offset holds no message, and the dead letter cannot replace it
-  "refused"       the owner does not use Run, or the group has dropped the topic
+  "refused"       the owner does not use Run, no worker reads the topic, or the replay was cancelled
   "unfinished"    the group has yet to finish the offset, and delivers it as usual
-  "superseded"    with -n or -no-superseded, how many are superseded or may be; otherwise -1
-  "possibly_superseded"  those of them for which it is unknown, because they have expired
-  "expired"       with -n or -no-superseded, how many come from their dead letters; otherwise 0
+  "superseded"    how many are superseded or may be; -1 if that was not checked
+  "possibly_superseded"  those of them for which it is unknown
+  "expired"       how many come from their dead letters; 0 if "superseded" is -1
+  "undecided"     the omitted ones that are possibly superseded or older than the group's history
+  "before_history"  the latter
   "recorded"      the pending messages that the workers deliver even after the command has ended
   "deferred"      matching dead letters beyond the 200,000 that one run takes
   "not_replayed"  the first 100 that differ, are gone, refused or unfinished
   "partitions"    those with pending messages, with the owner in "client"
   "errors"        with -n, each "error" of the selected ones with its "count"; * stands for any text
   "notes", "error"
+With -cancel, it has the fields that marshal pause -h lists, and "selected" counts the pending messages.
 
-Exit code 0: every message was delivered, even if it failed again, or was left out by a flag,
+Exit code 0: every message was delivered, even if it failed again, or was left out as superseded,
 1: a name or the offset does not exist, a member is too old, or some messages were not delivered,
-including possibly superseded ones, 2: usage error,
+including undecided ones, 2: usage error,
 3: the brokers or a topic could not be read or written.
 `
 
@@ -88,6 +97,7 @@ type replayer struct {
 	options marshal.ReplayOptions
 	unit    string // what the counts count
 	survey  deadletters.Survey
+	cancel  bool
 
 	shownAt    time.Time // when progress was last shown
 	shownNotes []string
@@ -99,6 +109,9 @@ func runReplay(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	if err := r.parseFlags(args); err != nil {
 		return err
 	}
+	if r.cancel {
+		return r.withPatience(ctx, r.runCancel)
+	}
 	return r.withPatience(ctx, r.run)
 }
 
@@ -106,9 +119,14 @@ func (r *replayer) parseFlags(args []string) error {
 	f := r.flags
 	r.acceptControlFlags("count what would be replayed, and what is superseded or gone, and list the errors")
 	f.BoolVar(&r.options.OmitSuperseded, "no-superseded", false, "leave out each message that is older than another message of its key, or may be; for states, not for events")
+	f.BoolVar(&r.options.Force, "force", false, "also replay what may do harm: superseded messages of compacted topics, and dead letters that are older than the group's history")
+	f.BoolVar(&r.cancel, "cancel", false, "end all of the group's unfinished replays; their dead letters stay waiting")
 	f.Lookup("offset").Usage = "`offset` of the one message to replay; needs -topic and -partition"
 	if err := r.parse(args); err != nil {
 		return err
+	}
+	if r.cancel {
+		return r.checkCancel()
 	}
 	if r.options.ControlOptions = r.control; !isSet(f, "offset") {
 		return nil
@@ -156,10 +174,8 @@ func (r *replayer) run(ctx context.Context, admin *marshal.Admin) (err error) {
 // failure returns the command's error, which selects the exit code.
 func (r *replayer) failure(ctx context.Context, result *marshal.ReplayResult, started bool, err error) error {
 	_, missing := errors.AsType[*marshal.NotFoundError](err)
-	left := result.Differs + result.Gone + result.Refused + result.Unfinished + result.Deferred
-	if r.options.OmitSuperseded { // a script must not take these for replaced states, and discard them
-		left += result.PossiblySuperseded
-	}
+	// A script must not take the undecided ones for replaced states, and discard them.
+	left := result.Differs + result.Gone + result.Refused + result.Unfinished + result.Deferred + result.Undecided
 	switch {
 	case err == nil && (left == 0 || r.options.DryRun):
 		return nil
@@ -167,6 +183,8 @@ func (r *replayer) failure(ctx context.Context, result *marshal.ReplayResult, st
 		return fmt.Errorf("could not replay %s", count(left, r.unit))
 	case errors.Is(err, deadletters.ErrNoTopic):
 		return fmt.Errorf("%w. %s", r.explain(ctx, err), seekInstead)
+	case r.joined && result.Pending > 0:
+		return fmt.Errorf("%w. To stop the workers: %s", r.explain(ctx, err), r.cancelCommand())
 	case started, missing, errors.Is(err, marshal.ErrMemberTooOld):
 		return r.explain(ctx, err)
 	}
@@ -214,18 +232,22 @@ func (r *replayer) describe(p *marshal.ReplayResult) []string {
 		add(p.Recorded, "pending: the workers continue without this command")
 		add(p.Pending-p.Recorded, "pending, but not known to be recorded: run this command again")
 	}
-	doubtful := p.PossiblySuperseded
-	if r.options.OmitSuperseded {
-		add(p.Omitted-doubtful, "superseded by a later message of the same key, and left out")
-		add(doubtful, "possibly superseded, and left out")
-		add(p.Superseded-p.Omitted, "superseded, but already requested by an earlier run")
+	replaced, doubtful, leftOut := p.Omitted-p.Undecided, p.Undecided-p.BeforeHistory, ", and left out"
+	if !r.options.OmitSuperseded {
+		leftOut += " because the topic is compacted"
+	}
+	add(replaced, "superseded by a later message of the same key"+leftOut)
+	add(doubtful, "possibly superseded"+leftOut)
+	add(p.BeforeHistory, "older than the group's history, and left out")
+	if others := p.Superseded - p.PossiblySuperseded - replaced; r.options.OmitSuperseded || !r.options.DryRun {
+		add(others, "superseded, but already requested by an earlier run")
 	} else {
-		add(p.Superseded-doubtful, "superseded: older than another message of the same key; -no-superseded leaves them out")
-		add(doubtful, "possibly superseded; -no-superseded leaves them out")
+		add(others, "superseded: older than another message of the same key; -no-superseded leaves them out")
+		add(p.PossiblySuperseded-doubtful, "possibly superseded; -no-superseded leaves them out")
 	}
 	add(p.Differs, "different: the offset holds another message now, so the topic was truncated or re-created")
 	add(p.Gone, "gone: the offset holds no message now, as after retention or compaction")
-	add(p.Refused, "refused: the owner does not use Run, or the group has dropped the topic")
+	add(p.Refused, "refused: the owner does not use Run, no worker reads the topic, or the replay was cancelled")
 	add(p.Unfinished, "unfinished: the group has yet to finish the offset, and delivers it as usual")
 	add(total-p.Selected-p.Deferred, unmatchedText)
 	for _, m := range p.NotReplayed[:min(len(p.NotReplayed), shownNotReplayed)] {
@@ -239,7 +261,7 @@ func (r *replayer) describe(p *marshal.ReplayResult) []string {
 	}
 	if p.Deferred > 0 {
 		lines = append(lines, fmt.Sprintf("One run takes at most %d dead letters. Run it again for the other %d, with a filter such as "+
-			"-since if many stay waiting.", p.Selected, p.Deferred))
+			"-since if many stay waiting.", p.Selected-p.BeforeHistory, p.Deferred))
 	}
 	if !isSet(r.flags, "offset") {
 		lines = append(lines, errorParagraph(&r.survey, p.Selected, "selected")...)
@@ -262,19 +284,46 @@ func (r *replayer) nextSteps(p *marshal.ReplayResult) (lines []string) {
 	if hopeless > 0 && others+p.Omitted == 0 && !r.options.DryRun && (p.FailedAgain == 0 || r.selectsNewLetters()) {
 		lines = append(lines, "To give up on those that are still waiting, preview a discard: "+r.discardCommand())
 	}
-	if p.Omitted > 0 || p.Superseded > 0 && r.options.DryRun {
+	superseded := p.Omitted - p.BeforeHistory // or possibly so, and left out
+	if superseded > 0 || p.Superseded > 0 && r.options.DryRun {
 		lines = append(lines, supersededAdvice)
 		if !one && p.Superseded > p.PossiblySuperseded {
 			lines = append(lines, "To list the superseded ones: "+r.supersededCommand())
 		}
 	}
-	if p.Omitted > 0 && !r.options.DryRun {
+	switch {
+	case superseded > 0 && !r.options.OmitSuperseded:
+		lines = append(lines, "To replay them all the same, preview that: marshal replay -n -force"+r.selectionSinceHistory(p))
+	case superseded > 0 && !r.options.DryRun:
 		lines = append(lines, "If they are events, preview their replay: marshal replay -n"+r.selection())
-		if hopeless+others+p.PossiblySuperseded == 0 && !one {
-			lines = append(lines, "Only if all of them are replaced states, preview a discard: "+r.discardCommand())
-		}
+	}
+	if superseded > 0 && !r.options.DryRun && hopeless+others+p.Undecided == 0 && !one {
+		lines = append(lines, "Only if all of them are replaced states, preview a discard: "+r.discardCommand())
+	}
+	if p.BeforeHistory > 0 {
+		old := r.selectionBeforeHistory()
+		lines = append(lines, "To look at those that are older than the history: marshal deadletters"+old,
+			"If they were dealt with, preview a discard: marshal discard -n"+old,
+			"If they were not, preview their replay, and add -no-superseded for states: marshal replay -n -force"+old)
 	}
 	return paragraph(lines)
+}
+
+// selectionBeforeHistory returns the flags that select those of the same dead letters that are older than the
+// group's history.
+func (r *replayer) selectionBeforeHistory() string {
+	if until := r.filter.Until; !until.IsZero() && until.Before(r.survey.HistoryStart) {
+		return r.selection()
+	}
+	return r.selection("until") + diagnose.Flag("until", r.survey.HistoryStart.Format(time.RFC3339))
+}
+
+// selectionSinceHistory is like selectionBeforeHistory for the others.
+func (r *replayer) selectionSinceHistory(p *marshal.ReplayResult) string {
+	if p.BeforeHistory == 0 {
+		return r.selection()
+	}
+	return r.selection("since") + diagnose.Flag("since", r.survey.HistoryStart.Format(time.RFC3339))
 }
 
 // selectsNewLetters reports whether the filters are sure to match the dead letter of a message that has

@@ -53,6 +53,8 @@ func (l *lister) letters(ctx context.Context, admin *marshal.Admin) iter.Seq2[ju
 				l.superseded++
 			case v.Expired:
 				l.expired++
+			case v.Moved:
+				l.moved++
 			case !v.Known:
 				l.unchecked++
 			}
@@ -74,7 +76,7 @@ func (l *lister) compare(ctx context.Context, admin *marshal.Admin) (deadletters
 		defer cancel()
 	}
 	var survey deadletters.Survey
-	options := marshal.ReplayOptions{ControlOptions: marshal.ControlOptions{DryRun: true}}
+	options := marshal.ReplayOptions{ControlOptions: marshal.ControlOptions{DryRun: true}, Force: true}
 	r, err := admin.Replay(deadletters.WithSurvey(ctx, &survey), l.group, l.filter, options)
 	switch {
 	case r.Superseded >= 0: // the comparison is complete, so an error concerns only a replay
@@ -88,7 +90,10 @@ func (l *lister) compare(ctx context.Context, admin *marshal.Admin) (deadletters
 // describeUnchecked says why some dead letters have no verdict, if any have none.
 func (l *lister) describeUnchecked() (lines []string) {
 	if l.expired > 0 {
-		lines = append(lines, fmt.Sprintf("Possibly superseded: %d of %d. %s", l.expired, l.found.Count, deadletters.WhyDoubtful))
+		lines = append(lines, fmt.Sprintf("Possibly superseded: %d of %d. %s", l.expired, l.found.Count, deadletters.WhyExpired))
+	}
+	if l.moved > 0 {
+		lines = append(lines, fmt.Sprintf("Possibly superseded: %d of %d. %s", l.moved, l.found.Count, deadletters.WhyMoved))
 	}
 	if l.unchecked == 0 {
 		return lines

@@ -188,7 +188,7 @@ func (s *scrape) counters(stats *marshal.Stats) {
 
 func (s *scrape) partitions(all []marshal.PartitionStats) {
 	var total marshal.PartitionStats
-	unknown := 0
+	unknown, expired := 0, 0
 	for _, p := range all {
 		total.InFlight += p.InFlight
 		total.BufferedBytes += p.BufferedBytes
@@ -202,6 +202,9 @@ func (s *scrape) partitions(all []marshal.PartitionStats) {
 			total.Unfinished += p.Unfinished
 			s.partitionGauge(partitionUnfinished, float64(p.Unfinished), p.Topic, p.Partition)
 		}
+		if p.Expired {
+			expired++
+		}
 		if p.Lag < 0 {
 			unknown++
 			continue
@@ -213,6 +216,7 @@ func (s *scrape) partitions(all []marshal.PartitionStats) {
 	s.gauge(lag, float64(total.Lag))
 	s.gauge(lagTime, total.LagTime.Seconds())
 	s.gauge(unfinished, float64(total.Unfinished))
+	s.gauge(expiredPartitions, float64(expired))
 	s.gauge(lagUnknown, float64(unknown))
 	s.gauge(inFlight, float64(total.InFlight))
 	s.gauge(bufferedBytes, float64(total.BufferedBytes))

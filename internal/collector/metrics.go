@@ -30,6 +30,7 @@ const (
 	lag
 	lagTime
 	unfinished
+	expiredPartitions
 	lagUnknown
 	inFlight
 	oldestInFlight
@@ -75,6 +76,7 @@ var definitions = [metricCount]struct{ name, labels, help string }{
 	partitionCount:      {"partitions", "", "Partitions that the consumer owns and has started."},
 	lag:                 {"lag_messages", "", "Offsets left to commit in the partitions whose end is known."},
 	lagTime:             {"lag_seconds", "", "Age of the oldest unfinished message; 0 when caught up."},
+	expiredPartitions:   {"expired_partitions", "", "Partitions in which retention has passed the oldest unfinished message."},
 	unfinished:          {"unfinished_messages", "", "Lag without the messages that were finished out of order."},
 	lagUnknown:          {"lag_unknown_partitions", "", "Partitions whose end is unknown."},
 	inFlight:            {"in_flight_messages", "", "Messages delivered and not committed."},

@@ -2,7 +2,6 @@ package run
 
 import (
 	"slices"
-	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
@@ -17,19 +16,31 @@ const maxReplayed = 1024
 type replayBook struct {
 	requests []*replayRequest // oldest first
 	reading  bool             // Runner.readReplay is running
-	room     chan struct{}    // signalled when messages falls
 
-	messages, bytes int // read, and without an outcome
+	room, sharedRoom chan struct{} // signalled when messages falls; the second is Runner.replayRoom
+
+	messages, bytes int       // read, and without an outcome
+	reserved        int       // further bytes, for an oversized message that is being read
+	refused         oversized // the last message that a read had no room for
 }
+
+// oversized is a message that exceeds the room of its partition. The zero value is none.
+type oversized struct {
+	offset int64
+	bytes  int
+}
+
+// exceeds reports whether the message at an offset is known to need more than some room.
+func (o oversized) exceeds(offset int64, room int) bool { return o.offset == offset && o.bytes > room }
 
 // replayRequest is a request with what this owner knows of it.
 type replayRequest struct {
 	*extension.ReplayRequest                           // the version that was last compared with outcomes
 	asked                    *extension.ReplayRequest  // the first version, which may be read without the lock
-	received                 time.Time                 // likewise
 	outcomes                 []extension.ReplayOutcome // ahead of the group's until they are reported
 	messages                 []*replayed               // by entry; nil until it is read
 	next                     int                       // the first entry that has not been read
+	warned                   bool                      // of a dead letter that cannot be read; only readReplay uses it
 }
 
 // replayed is a message that is being replayed.
@@ -51,6 +62,9 @@ func (p *replayBook) follow(requests []*extension.ReplayRequest) (results []exte
 	for _, q := range p.requests {
 		current := unknown[q.ID]
 		delete(unknown, q.ID)
+		if current != q.ReplayRequest {
+			results = q.appendOvertaken(results, current)
+		}
 		dropped = append(dropped, p.adopt(q, current)...)
 		if current != nil && !current.Finished() {
 			kept, results = append(kept, q), q.appendResults(results)
@@ -59,8 +73,7 @@ func (p *replayBook) follow(requests []*extension.ReplayRequest) (results []exte
 	for _, q := range requests {
 		if unknown[q.ID] != nil && !q.Finished() {
 			kept = append(kept, &replayRequest{
-				ReplayRequest: q, asked: q, received: time.Now(),
-				outcomes: slices.Clone(q.Outcomes), messages: make([]*replayed, len(q.Entries)),
+				ReplayRequest: q, asked: q, outcomes: slices.Clone(q.Outcomes), messages: make([]*replayed, len(q.Entries)),
 			})
 		}
 	}
@@ -134,6 +147,17 @@ func (q *replayRequest) appendResults(results []extension.ReplayResult) []extens
 	return results
 }
 
+// appendOvertaken appends the outcomes that were not reported before the group's version of q was cancelled. That
+// version may be nil.
+func (q *replayRequest) appendOvertaken(results []extension.ReplayResult, current *extension.ReplayRequest) []extension.ReplayResult {
+	for _, r := range q.appendResults(nil) {
+		if current != nil && r.Outcome != extension.ReplaySkipped && current.Overtook(r) {
+			results = append(results, r)
+		}
+	}
+	return results
+}
+
 // unread returns the oldest request that has entries to read, and their distinct offsets.
 func (p *replayBook) unread() (*replayRequest, []int64) {
 	for _, q := range p.requests {
@@ -160,6 +184,7 @@ func (p *replayBook) finish(m *replayed, outcome extension.ReplayOutcome) {
 	}
 	m.entries, p.messages, p.bytes = nil, p.messages-1, p.bytes-m.bytes
 	clock.Notify(p.room)
+	clock.Notify(p.sharedRoom)
 }
 
 func replayOutcome(handled bool) extension.ReplayOutcome {

@@ -42,6 +42,7 @@ type source[M any] struct {
 	cramped bool  // it is in memory.cramped
 
 	inSeries bool // one worker has it to itself
+	saving   bool // Runner.saveExpired is running
 
 	// only for RunBatch
 	direct     *call[M]      // its running batch that has no tasks, if any

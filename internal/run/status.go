@@ -93,6 +93,9 @@ func (r *Runner[M]) InFlight(p *Partition[M]) InFlight {
 			r.outbox.wake(true)
 		}
 	}
+	if l.Value != nil && l.Value.saving {
+		f.InTransit = max(f.InTransit, 1)
+	}
 	now := r.config.Clock.Mono()
 	for _, t := range l.Running() {
 		j := &t.Value

@@ -102,6 +102,13 @@ func (c *Command) Check(log *history.Log, planner *policy.Planner, keys []lease.
 	return e, nil
 }
 
+// IsFinished reports whether the message to skip is among the finished ones that the owner has recorded above the
+// committed offset, and is not being replayed.
+func (c *Command) IsFinished(log *history.Log) bool {
+	_, finished := extension.DecodeRanges(log.Extension().RecordedRanges(c.Control.Key))
+	return !c.replayed && finished.Next(c.Control.Offset) > c.Control.Offset
+}
+
 // Execute joins the group, writes the command and waits until it is in effect.
 func (c *Command) Execute(ctx context.Context) error {
 	m, err := join(ctx, c.Group, c.Control.Verb())

@@ -14,9 +14,6 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// WhyDoubtful says why it is unknown whether some messages are superseded.
-const WhyDoubtful = "Such a message has expired from its topic, and a later one of the same key may have expired too."
-
 // noteStart marks e as expired if its partition starts after it. Its owner can then use the dead letter.
 func (e *entry) noteStart(start int64) {
 	if e.Offset < start && e.Letter.Topic != "" && e.outcome != extension.ReplayDiffers {
@@ -48,7 +45,8 @@ func findExpired(ctx context.Context, client *kafka.Client, entries []*entry) (u
 	return unknown
 }
 
-// Explain returns a sentence on each kind of message that retention has removed. outcomes are those of Items.
+// Explain returns a sentence on each kind of message that retention has removed or the rules leave out.
+// outcomes are those of Items.
 func (r *Request) Explain(ctx context.Context, client *kafka.Client, outcomes []extension.ReplayOutcome) (notes []string) {
 	var missed []*entry
 	for i, outcome := range outcomes {
@@ -68,9 +66,7 @@ func (r *Request) Explain(ctx context.Context, client *kafka.Client, outcomes []
 	if r.Expired > 0 {
 		notes = append(notes, fmt.Sprintf("Messages that have expired, and come from their dead letters: %d.", r.Expired))
 	}
-	if r.Doubtful > 0 {
-		notes = append(notes, fmt.Sprintf("Possibly superseded: %d. %s", r.Doubtful, WhyDoubtful))
-	}
+	notes = append(notes, r.explainRules()...)
 	if unreadable > 0 {
 		notes = append(notes, fmt.Sprintf("Messages that seem to have expired, but were not rebuilt from their dead letters: %d. "+
 			"Check that the workers have Read on topic %s, and upgrade those of release 0.15.0 or earlier. A newer worker logs the cause. "+

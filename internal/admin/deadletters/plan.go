@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/IBM/sarama"
 
@@ -21,7 +22,13 @@ const MaxReplay = 200_000
 
 // Plan is the messages that one replay asks for.
 type Plan struct {
-	Deferred int // the selected dead letters beyond the limit
+	Deferred  int  // the selected dead letters beyond the limit
+	Forgotten int  // those that are older than the group's history, and have no entry
+	Compared  bool // with all or some of the source partitions
+
+	historyStart time.Time
+	unchecked    []string // the topics whose settings may not be read
+	whyUnchecked error
 
 	entries []entry
 	// waiting has the fingerprints of the messages that have a waiting dead letter, selected or not.
@@ -42,19 +49,24 @@ type entry struct {
 	supersededBy int64  // the offset of a later message, or 0
 	keyHash      uint64 // of its dead letter; 0 for a null key
 	expired      bool   // it is known to be below the start of its partition, and has a dead letter
+	partitions   int32  // of its topic when its dead letter was written; 0 if unknown
+	moved        bool   // the topic is known to have more now
+	compacted    bool   // its topic is known to be
 }
-
-func (e *entry) superseded() bool { return e.supersededBy > 0 }
-
-// doubtful reports whether a message that superseded e may have expired as well.
-func (e *entry) doubtful() bool { return e.expired && e.keyHash != 0 && !e.superseded() }
 
 // Plan selects up to limit of the waiting dead letters. validTopic checks a topic name.
 func (b *Backlog) Plan(ctx context.Context, limit int, match func(Waiting) bool, validTopic func(string) error) (*Plan, error) {
-	p, survey := &Plan{waiting: map[position]uint64{}}, surveyOf(ctx)
-	survey.plan = p
+	p, survey := &Plan{waiting: map[position]uint64{}, historyStart: b.HistoryStart}, surveyOf(ctx)
+	survey.plan, survey.HistoryStart = p, b.HistoryStart
 	err := b.Read(ctx, func(w Waiting) bool {
-		e := entry{outcome: extension.ReplayPending, requested: b.Requested.Pending(w.Letter), ReplayItem: control.ReplayItem{
+		if b.OmitForgotten && b.isForgotten(w) { // however many there are, they must not take the places of newer ones
+			selected := match(w)
+			if survey.add(w, selected); selected {
+				p.Forgotten++
+			}
+			return true
+		}
+		e := entry{outcome: extension.ReplayPending, partitions: w.Partitions, requested: b.Requested.Pending(w.Letter), ReplayItem: control.ReplayItem{
 			Key: lease.Key{Topic: w.Source.Topic, Partition: w.Source.Partition}, Offset: w.Source.Offset,
 			Fingerprint: extension.Fingerprint(w.Source.Timestamp, w.Record.Key, w.Record.Value), Letter: w.Letter, WaitingAt: b.Marks.Position(),
 		}}
@@ -92,11 +104,22 @@ func (b *Backlog) Plan(ctx context.Context, limit int, match func(Waiting) bool,
 }
 
 // Len returns the number of selected messages.
-func (p *Plan) Len() int { return len(p.entries) }
+func (p *Plan) Len() int { return len(p.entries) + p.Forgotten }
 
 // AddMessage selects, in an empty plan, a message that has no dead letter.
 func (p *Plan) AddMessage(key lease.Key, offset int64) {
 	p.entries = []entry{{ReplayItem: control.ReplayItem{Key: key, Offset: offset}, outcome: extension.ReplayPending}}
+}
+
+// byTopic returns the entries that have not been compared, by topic.
+func (p *Plan) byTopic() map[string][]*entry {
+	topics := map[string][]*entry{}
+	for i := range p.entries {
+		if e := &p.entries[i]; !e.compared {
+			topics[e.Key.Topic] = append(topics[e.Key.Topic], e)
+		}
+	}
+	return topics
 }
 
 // Compare reads each source partition from its first selected message, to find the messages that
@@ -110,23 +133,26 @@ func (p *Plan) AddMessage(key lease.Key, offset int64) {
 // level is not recorded, and leaving a message out for one that the group never gets would lose it.
 // The selected messages may be such records themselves, unless readCommitted is set.
 func (p *Plan) Compare(ctx context.Context, client *kafka.Client, readCommitted bool) error {
-	byKey, all := map[lease.Key][]*entry{}, []*entry{}
-	for i := range p.entries {
-		if e := &p.entries[i]; e.outcome == extension.ReplayPending {
-			byKey[e.Key], e.outcome = append(byKey[e.Key], e), extension.ReplayGone // until it is found
-			all = append(all, e)
+	p.Compared = true
+	for _, entries := range p.byTopic() {
+		if err := p.compareTopic(ctx, client, readCommitted, entries); err != nil {
+			return err
 		}
 	}
-	topics := map[string]kafka.Topic{}
+	return nil
+}
+
+func (p *Plan) compareTopic(ctx context.Context, client *kafka.Client, readCommitted bool, all []*entry) error {
+	topic, err := reader.Describe(ctx, client, all[0].Key.Topic)
+	if err != nil && !errors.Is(err, kafka.ErrUnknownTopic) {
+		return err
+	}
+	byKey := map[lease.Key][]*entry{}
+	for _, e := range all {
+		byKey[e.Key], e.outcome = append(byKey[e.Key], e), extension.ReplayGone // until it is found
+		e.moved = 0 < e.partitions && int(e.partitions) < len(topic.Partitions)
+	}
 	for key, entries := range byKey {
-		topic, known := topics[key.Topic]
-		if !known {
-			var err error
-			if topic, err = reader.Describe(ctx, client, key.Topic); err != nil && !errors.Is(err, kafka.ErrUnknownTopic) {
-				return err
-			}
-			topics[key.Topic] = topic
-		}
 		if int(key.Partition) < len(topic.Partitions) {
 			if err := p.comparePartition(ctx, client, reader.SpanOf(topic, key.Partition, readCommitted), entries); err != nil {
 				return err
@@ -151,7 +177,7 @@ func (p *Plan) comparePartition(ctx context.Context, client *kafka.Client, span 
 	c := comparison{key: entries[0].Key, waiting: p.waiting, ahead: entries, latest: map[uint64][]*entry{}}
 	for _, e := range entries {
 		e.noteStart(span.From)
-		if e.doubtful() {
+		if e.expired && e.keyHash != 0 {
 			c.latest[e.keyHash] = append(c.latest[e.keyHash], e)
 		}
 	}
@@ -208,11 +234,14 @@ func fingerprintOf(m *sarama.ConsumerMessage) uint64 {
 // Request is a Plan, divided into what the owners are asked for and the rest.
 type Request struct {
 	Items      []control.ReplayItem
-	Superseded int // among all selected messages, including the doubtful ones
-	Omitted    int // superseded, and therefore not in Items
-	Doubtful   int // see WhyDoubtful
+	Superseded int // among all compared messages, including the doubtful ones
+	Doubtful   int // possibly superseded
+	Omitted    int // not in Items, because their replay may do harm
+	Undecided  int // those of them that are doubtful or forgotten, and so need a person's decision
 	Expired    int // among Items, as far as Compare has found them
 
+	plan       *Plan
+	moved      int      // among Doubtful
 	asked      []*entry // those of Items
 	impossible []*entry // gone or different
 }
@@ -220,12 +249,15 @@ type Request struct {
 // Request divides the plan. A message of an unfinished replay is not omitted, because its owner will
 // deliver it in any case.
 func (p *Plan) Request(omitSuperseded bool) *Request {
-	r := &Request{Items: make([]control.ReplayItem, 0, len(p.entries))}
+	r := &Request{Items: make([]control.ReplayItem, 0, len(p.entries)), Omitted: p.Forgotten, Undecided: p.Forgotten, plan: p}
 	for i := range p.entries {
 		e := &p.entries[i]
 		doubtful := e.doubtful() && !e.requested
 		if doubtful {
 			r.Doubtful++
+			if !e.expired {
+				r.moved++
+			}
 		}
 		superseded := e.superseded() || doubtful
 		if superseded {
@@ -234,8 +266,11 @@ func (p *Plan) Request(omitSuperseded bool) *Request {
 		switch {
 		case e.outcome != extension.ReplayPending:
 			r.impossible = append(r.impossible, e)
-		case superseded && omitSuperseded && !e.requested:
+		case superseded && (omitSuperseded || e.compacted) && !e.requested:
 			r.Omitted++
+			if doubtful {
+				r.Undecided++
+			}
 		default:
 			r.Items, r.asked = append(r.Items, e.ReplayItem), append(r.asked, e)
 			if e.expired {

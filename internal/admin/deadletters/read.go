@@ -1,8 +1,9 @@
 // Package deadletters is Admin's view of a dead-letter topic. It reads the topic (read.go), groups
 // dead letters by error (summary.go), and chooses which dead letters to replay (plan.go) or discard
-// (discard.go). survey.go records what such a choice has seen. expired.go explains the replay of messages
-// that retention has removed, and retention.go says when the dead letters themselves expire. generation.go
-// notices the re-creation of a topic without an ID. internal/run/deadletter defines what Run writes to that topic.
+// (discard.go). survey.go records what such a choice has seen. harm.go has the rule that leaves some out of a
+// replay. expired.go explains the replay of messages that retention has removed, and retention.go says when
+// the dead letters themselves expire. generation.go notices the re-creation of a topic without an ID. write.go writes
+// the dead letter of a message to skip, and internal/run/deadletter defines its format.
 package deadletters
 
 import (
@@ -48,8 +49,12 @@ type Backlog struct {
 	Client    *kafka.Client
 	Group     string
 	Spans     []reader.Span // whole partitions of its dead-letter topics, which other groups may share
+	Newest    string        // the one of those topics that the workers have published last
 	Marks     Marks
 	Requested extension.LetterIndex
+
+	HistoryStart  time.Time // see the function
+	OmitForgotten bool      // Plan leaves out older dead letters
 }
 
 // Read passes the waiting dead letters to visit, partition by partition, until it returns false.

@@ -2,6 +2,7 @@ package deadletters
 
 import (
 	"context"
+	"time"
 
 	"github.com/IBM/sarama"
 )
@@ -15,6 +16,8 @@ type Survey struct {
 
 	// Unreadable counts the expired messages of a replay whose owners could not use the dead letters.
 	Unreadable int
+	// HistoryStart is the time before which a replay leaves dead letters out.
+	HistoryStart time.Time
 
 	plan *Plan
 }
@@ -48,6 +51,7 @@ type Verdict struct {
 	Superseded bool
 	By         int64 // the offset of the first message that supersedes it
 	Expired    bool  // it is unknown because retention has removed the message
+	Moved      bool  // or because its topic has gained partitions
 }
 
 // Verdicts holds a Verdict for each dead letter that was compared with its source partition.
@@ -72,7 +76,9 @@ func (s *Survey) Verdicts() Verdicts {
 	}
 	for i := range s.plan.entries {
 		if e := &s.plan.entries[i]; e.compared || e.superseded() {
-			v[recordID{e.Letter.Topic, e.Letter.Partition, e.Letter.Offset}] = Verdict{!e.doubtful(), e.superseded(), e.supersededBy, e.doubtful()}
+			v[recordID{e.Letter.Topic, e.Letter.Partition, e.Letter.Offset}] = Verdict{
+				Known: !e.doubtful(), Superseded: e.superseded(), By: e.supersededBy, Expired: e.doubtful() && e.expired, Moved: e.doubtful() && !e.expired,
+			}
 		}
 	}
 	return v

@@ -60,7 +60,7 @@ func (g *Group) condition(c *report, of Partition) Problem {
 	details := c.details()
 	switch c.Kind {
 	case "retrying", "blocked", "stalled":
-		p = g.message(c, age)
+		p = g.message(c, age, c.Offset < of.Start && !c.Replayed)
 	case "hot_key":
 		p.Severity, details = Warning, ""
 		p.Text = fmt.Sprintf("%d%% of the waiting messages have the same key as offset %d, and are handled one at a time", c.Percent, c.Offset)
@@ -124,8 +124,8 @@ const (
 )
 
 // message explains a condition that names a message. It offers to skip the message only if nothing
-// suggests that another one, or a dependency, is at fault.
-func (g *Group) message(c *report, age time.Duration) Problem {
+// suggests that another one, or a dependency, is at fault, and Kafka still has it.
+func (g *Group) message(c *report, age time.Duration, expired bool) Problem {
 	p := Problem{Code: c.Kind, Severity: Error, Offset: c.Offset, Advice: logHasError}
 	switch c.Kind {
 	case "retrying":
@@ -142,9 +142,13 @@ func (g *Group) message(c *report, age time.Duration) Problem {
 		}
 	}
 	skip := fmt.Sprint(Command("skip", g.name, c.key), " -offset ", c.Offset)
+	if g.reports.HasLetterTopic {
+		skip += " -dead-letter"
+	}
 	switch {
 	case c.Cause == extension.CauseUsual:
 		p.Severity, p.Advice = Info, usualAdvice
+	case expired && c.Cause != extension.CauseOutput:
 	case c.Cause == extension.CausePostponed:
 		p.Code, p.Severity, p.Text = "postponed", Warning, fmt.Sprintf("offset %d has been postponed for %v", c.Offset, age)
 		p.Advice, p.Command = logHasError+" The message is retried when the handler asked, and no attempt is counted.", peek(c.key, c.Offset)
@@ -174,9 +178,17 @@ func (g *Group) message(c *report, age time.Duration) Problem {
 	case c.blameless:
 		p.Command = peek(c.key, c.Offset)
 	default:
-		p.Advice, p.Command = p.Advice+" If the message may stay unprocessed, skip it.", skip
+		p.Advice, p.Command = p.Advice+" "+g.skipAdvice(), skip
 	}
 	return p
+}
+
+// skipAdvice introduces the command that skips a message.
+func (g *Group) skipAdvice() string {
+	if g.reports.HasLetterTopic {
+		return "To let its key go on, skip the message. It becomes a dead letter, which you can replay after a fix."
+	}
+	return "If the message may stay unprocessed, skip it."
 }
 
 // blockedAdvice says how to free a message that Run has given up on.

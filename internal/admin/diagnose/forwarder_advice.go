@@ -105,7 +105,7 @@ func (g *Group) failureAdvice(p Problem, sources sharing) string {
 	}
 	switch {
 	case strings.HasPrefix(p.Command, "marshal skip"):
-		say("If the message may stay unprocessed, skip it.")
+		say(g.skipAdvice())
 	case strings.HasPrefix(p.Command, "marshal deadletters"):
 		say("List the dead letters to see their errors; marshal replay sends them again.")
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // deadLetters describes the workers on which many messages become dead letters.
@@ -54,4 +55,23 @@ func rate(perHour float64) string {
 		return fmt.Sprintf("%.0f per minute", max(perHour/60, 1))
 	}
 	return fmt.Sprintf("%.0f per second", perHour/3600)
+}
+
+// holdsMessage reports whether the condition shows that the owner has fetched the oldest unfinished message.
+func (c *report) holdsMessage() bool { return (c.blamesMessage() || c.isDelay()) && !c.Replayed }
+
+// expired reports a partition in which retention has passed the committed offset.
+func (g *Group) expired(p Partition, owner *lease.Instance) Problem {
+	problem := Problem{
+		Code: "expired", Severity: Error,
+		Text: fmt.Sprintf("Kafka has removed the offsets below %d, so only this worker, %s, has the unfinished messages from offset %d up to there",
+			p.Start, owner.Client, p.Next),
+		Advice: "They are lost if the worker stops or hands the partition over, because the group has no dead-letter topic. " +
+			"Repair the cause without a restart, if you can.",
+	}
+	if g.reports.HasLetterTopic {
+		problem.Advice = "They become dead letters when the worker hands the partition over, as in a deploy or after marshal drain. " +
+			"They are lost if it crashes, or runs release 0.16.0 or earlier."
+	}
+	return problem
 }

@@ -22,6 +22,8 @@ type Reports struct {
 	Remarks     map[lease.InstanceID][]extension.Remark
 	Notices     []string
 	Crashes     CrashHistory // may be nil
+
+	HasLetterTopic bool // the workers have published a dead-letter topic
 }
 
 // AddConditions adds what the owners have published.

@@ -46,16 +46,27 @@ func (p *Partition) Reread(ctx context.Context, offsets []int64, each func(*sara
 	case <-ctx.Done():
 		return 0, ctx.Err()
 	}
-	problem := Problem{Key: "replay " + p.String(), Period: f.retryPeriod() + rereadWait, Began: time.Now()}
+	began := time.Now()
 	expired, err = p.RereadFrom(ctx, Place{p.topic, p.topicID, p.id}, offsets, each)
+	p.ReportReread(ctx, p.String(), offsets[0], began, err)
+	return expired, err
+}
+
+// ReportReread reports to the Owner how an attempt to read the message at an offset of p again has ended. from
+// names where it was read. Reread calls it itself.
+func (p *Partition) ReportReread(ctx context.Context, from string, offset int64, began time.Time, err error) {
+	f := p.fetcher
+	problem := Problem{Key: "replay " + from, Period: f.retryPeriod() + rereadWait, Began: began, Err: err}
 	if err == nil || ctx.Err() != nil || p.Closed() {
 		f.config.Problems.Clear(problem.Key)
-		return expired, err
+		return
 	}
 	f.RefreshMetadata()
-	problem.What, problem.Err = fmt.Sprintf("%s cannot be read at offset %d for a replay", p, offsets[0]), err
-	p.owner.Report(offsets[0], problem)
-	return 0, err
+	problem.What = fmt.Sprintf("%s cannot be read at offset %d for a replay", p, offset)
+	if from != p.String() {
+		problem.What += " from " + from
+	}
+	p.owner.Report(offset, problem)
 }
 
 // RereadFrom is like Reread for any partition whose metadata the client has. The response counts as
@@ -171,6 +182,9 @@ func (p *Partition) passOutOfRange(ctx context.Context, from Place, offsets []in
 	})
 	if err := cmp.Or(bounds[0].Err, bounds[1].Err); err != nil || bounds[1].Offset < 0 {
 		return 0, cmp.Or(err, cause)
+	}
+	if from.Topic == p.topic && from.Partition == p.id {
+		p.noteLogStart(bounds[0].Offset)
 	}
 	if expired, _ = slices.BinarySearch(offsets, bounds[0].Offset); expired > 0 {
 		return expired, nil

@@ -28,7 +28,11 @@ func describeReplay(d *lease.Directive, member string) string {
 	if n := len(q.Entries); n > 1 {
 		what = fmt.Sprintf("%d messages from %s to %d", n, what, q.Entries[n-1].Offset)
 	}
-	return fmt.Sprintf("%s replays %s of %s%s, through %s", q.By, what, keyName(q.Key), reasonOf(extension.Control{Reason: q.Reason}), member)
+	verb := "replays"
+	if q.IsCancellation() {
+		verb = "cancels the replay of"
+	}
+	return fmt.Sprintf("%s %s %s of %s%s, through %s", q.By, verb, what, keyName(q.Key), reasonOf(extension.Control{Reason: q.Reason}), member)
 }
 
 func describeDiscard(d *extension.Discard, member string) string {

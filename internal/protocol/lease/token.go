@@ -10,3 +10,6 @@ const tokenShift = 20
 func ProposeTokenBase(wall, seen int64) int64 {
 	return min(max(wall, min(seen, MaxTokenBase>>tokenShift)+1, 0), MaxTokenBase>>tokenShift-1) << tokenShift
 }
+
+// TokenBaseTime returns the time (Unix ms) at which a token base was proposed, which is when the group's history began.
+func TokenBaseTime(base int64) int64 { return base >> tokenShift }

@@ -30,7 +30,7 @@ func message(offset int64, headers ...string) *sarama.ConsumerMessage {
 
 // deadLetterHeaders returns the headers of a message's dead letter.
 func deadLetterHeaders(offset int64, headers []string) (result []string) {
-	for _, h := range Headers(message(offset, headers...), Failure{"g", 2, fmt.Sprint("error ", offset)}) {
+	for _, h := range Headers(message(offset, headers...), Failure{"g", 2, fmt.Sprint("error ", offset), 0}) {
 		result = append(result, fmt.Sprintf("%s=%s", h.Key, h.Value))
 	}
 	return result
@@ -62,7 +62,7 @@ func TestRepeatedDeadLettersOfAMessageAreCountedAcrossReleases(t *testing.T) {
 		}
 		info, ok := Parse(message(0, headers...).Headers)
 		require.True(t, ok)
-		assert.Equal(t, Info{Failure{"g", 2, "error 12"}, Origin{"t", 1, 12, 1012}, Origin{"t", 1, 10, 1010}, 3}, info, headers)
+		assert.Equal(t, Info{Failure{"g", 2, "error 12", 0}, Origin{"t", 1, 12, 1012}, Origin{"t", 1, 10, 1010}, 3}, info, headers)
 		assert.Equal(t, append(releasedHeaders(13, []string{"trace=1"}), "marshal-round=4", "marshal-first-topic=t",
 			"marshal-first-partition=1", "marshal-first-offset=10", "marshal-first-timestamp=1010"), deadLetterHeaders(13, headers))
 	}

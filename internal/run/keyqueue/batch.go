@@ -55,7 +55,7 @@ func (p *Partition[P, T]) Hold(t *Task[T]) {
 	case p.due.head == t:
 		p.due.pop()
 	case t.next != nil || p.due.tail == t:
-		p.due.remove(t)
+		p.due.remove(func(other *Task[T]) bool { return other == t })
 	}
 }
 

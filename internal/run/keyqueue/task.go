@@ -20,6 +20,7 @@ type Task[T any] struct {
 	index     int      // in a taskSet
 	detached  bool
 	behind    bool // see Behind
+	leaving   bool // only during Remove
 }
 
 type fifo[T any] struct{ head, tail *Task[T] }

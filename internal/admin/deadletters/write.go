@@ -1,0 +1,47 @@
+package deadletters
+
+import (
+	"cmp"
+	"context"
+	"errors"
+
+	"github.com/IBM/sarama"
+
+	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/run/deadletter"
+)
+
+// Find looks for the waiting dead letters of a message that is about to be skipped. m is nil if Kafka no longer
+// has that. Find reports whether one of them outlasts the skip, which ends those that are being replayed. It
+// also returns m, or else the message as one of the latter has it.
+func (b *Backlog) Find(ctx context.Context, key lease.Key, offset int64, m *sarama.ConsumerMessage) (_ *sarama.ConsumerMessage, outlasts bool, err error) {
+	err = b.Read(ctx, func(w Waiting) bool {
+		if w.Source.Topic != key.Topic || w.Source.Partition != key.Partition || w.Source.Offset != offset {
+			return true
+		}
+		if b.Requested.Pending(w.Letter) {
+			m = cmp.Or(m, w.Original(w.Record))
+		} else {
+			outlasts = m != nil && fingerprintOf(m) == extension.Fingerprint(w.Source.Timestamp, w.Record.Key, w.Record.Value)
+		}
+		return !outlasts
+	})
+	return m, outlasts, err
+}
+
+// Write writes the dead letter of m, and retries temporary failures until ctx ends.
+func Write(ctx context.Context, client *kafka.Client, name string, m *sarama.ConsumerMessage, f deadletter.Failure) error {
+	topic := deadletter.NewTopic(client, name, nil)
+	letters := []deadletter.Letter{{Message: m, Failure: f, Delivery: topic.NewDelivery(ctx)}}
+	for backoff := new(kafka.Backoff); ; {
+		err := topic.Write(ctx, letters)[0]
+		if !kafka.Retriable(err) || errors.Is(err, kafka.ErrUnknownTopic) {
+			return err
+		}
+		if backoff.Wait(ctx) != nil {
+			return errors.Join(ctx.Err(), err)
+		}
+	}
+}

@@ -1,0 +1,182 @@
+package run
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/problems"
+	"github.com/kafka-marshal/marshal/internal/run/deadletter"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
+)
+
+// Retention can remove a message while it is unfinished. The next owner could not fetch it, so it becomes a dead
+// letter when its partition is given up. These letters go through the outbox, which writes many of one key at once,
+// keeps their order, and makes the drain wait.
+
+// expiredPoll is how often saveExpired looks again while it waits for calls or for room.
+const expiredPoll = 5 * time.Millisecond
+
+const expiredText = "the message expired from its topic before it was handled"
+
+// SaveExpired begins to turn the expired messages of p into dead letters, within a time limit. The drain of p
+// must have begun.
+func (r *Runner[M]) SaveExpired(p *Partition[M], limit time.Duration) {
+	r.lockAndStopSeries()
+	defer r.unlock()
+	if l := r.lanes[p.Key]; l != nil && l.Value != nil && l.Value.partition == p {
+		r.beginSaving(l.Value, limit)
+	}
+}
+
+// SaveAllExpired is like SaveExpired for the partitions of a runner that is stopping, but waits for the result.
+// It does nothing if Run is ending by itself, and has therefore done that.
+func (r *Runner[M]) SaveAllExpired(ctx context.Context) {
+	if r.stop.Err() == nil && r.beginSavingAll() {
+		r.awaitDrain(ctx)
+	}
+}
+
+// beginSavingAll reports whether any partition may have expired messages. It is called without the lock.
+func (r *Runner[M]) beginSavingAll() bool {
+	r.lockAndStopSeries()
+	defer r.unlock()
+	for _, l := range r.lanes {
+		if l.Value != nil {
+			r.beginSaving(l.Value, r.config.DrainTimeout)
+		}
+	}
+	return r.saving > 0
+}
+
+// beginSaving starts saveExpired if s may have expired messages. What the fetcher knows of the log's start can be
+// some seconds old. That is worth a request only if a message is stuck.
+func (r *Runner[M]) beginSaving(s *source[M], limit time.Duration) {
+	if r.config.DeadLetterTopic == "" || s.saving || s.ended() {
+		return
+	}
+	stuck := s.worstFailure(r.config.Clock.Mono(), false, func(*failure) bool { return true }) != nil
+	if buffer := s.partition.Buffer; stuck || buffer.Position() < buffer.LogStart() {
+		s.saving = true
+		r.saving++
+		r.wg.Go(func() { r.saveExpired(s, limit, stuck) })
+	}
+}
+
+// saveExpired gives the calls of expired messages a third of the time to finish, and then cancels them. The second
+// half of the time is for the writes. It is called without the lock.
+func (r *Runner[M]) saveExpired(s *source[M], limit time.Duration, refresh bool) {
+	p, began := s.partition, r.config.Clock.Mono()
+	if refresh {
+		ctx, cancel := context.WithTimeout(s.ctx, limit/3)
+		p.Buffer.RefreshLogStart(ctx)
+		cancel()
+	}
+	r.lockAndStopSeries()
+	defer r.unlock()
+	first, start, saved := p.Buffer.Position(), p.Buffer.LogStart(), 0
+	for first < start && !s.ended() && (!p.Owner.Open() || r.stopping()) { // a handover can be called off
+		waited := r.config.Clock.Mono() - began
+		if !r.hasBusyBelow(s, start, waited >= limit/3) || waited >= limit/2 {
+			saved += r.saveQueued(s, start)
+			n, more := r.saveFetched(s, start)
+			if saved += n; !more || waited >= limit {
+				break
+			}
+		}
+		r.unlock()
+		clock.Sleep(s.ctx, expiredPoll)
+		r.lockAndStopSeries()
+	}
+	if saved > 0 {
+		p.Owner.Trouble(first, nil, fmt.Sprintf("%s: Kafka no longer has the offsets below %d, so the unfinished messages among them (%d) go to dead-letter topic %s",
+			problems.KeyName(p.Key), start, saved, r.config.DeadLetterTopic))
+	}
+	s.saving = false
+	r.saving--
+	r.noteDrained(s)
+}
+
+// isBelow reports whether j is an unfinished message of s below an offset.
+func (j *job[M]) isBelow(s *source[M], offset int64) bool {
+	return j.source == s && j.offset < offset && j.replayed == nil && j.state != stateSkipped
+}
+
+// hasBusyBelow reports whether a call, a write or the key function may have messages of s below start. With cancel,
+// it cancels those calls.
+func (r *Runner[M]) hasBusyBelow(s *source[M], start int64, cancel bool) (busy bool) {
+	r.expand(s)
+	for _, t := range s.lane.Running() {
+		if j := &t.Value; j.isBelow(s, start) {
+			if busy = true; cancel && j.state == stateRunning {
+				r.move(stateInterrupted, t)
+				j.call.ctx.cancel(sentinel.ErrDrainTimeout)
+			}
+		}
+	}
+	return busy || s.keyingAt != 0
+}
+
+// saveQueued saves the tasks of s below start, and returns their number. It leaves out those that a call may be
+// changing, which is any call but a retry of Run's handler.
+func (r *Runner[M]) saveQueued(s *source[M], start int64) (saved int) {
+	r.batches.withdraw(s)
+	waiting := slices.DeleteFunc(slices.Clone(s.lane.Waiting()), func(t *task[M]) bool { return !t.Value.isBelow(s, start) })
+	running := slices.DeleteFunc(slices.Clone(s.lane.Running()), func(t *task[M]) bool {
+		j := &t.Value
+		return !j.isBelow(s, start) || j.call == nil || j.call.kind != callHandler || j.failure == nil
+	})
+	tasks := slices.Concat(running, waiting)
+	slices.SortFunc(tasks, func(a, b *task[M]) int { return cmp.Compare(a.Value.offset, b.Value.offset) })
+	for _, t := range tasks {
+		saved += r.save(&t.Value)
+	}
+	for _, t := range running {
+		r.skipActive(t)
+	}
+	r.queue.Remove(s.lane, waiting...)
+	r.recycle(waiting...)
+	return saved
+}
+
+// saveFetched saves the messages of s below start that are not tasks yet. It reports whether there may be more once
+// those have been written, and have made room.
+func (r *Runner[M]) saveFetched(s *source[M], start int64) (saved int, more bool) {
+	for p := s.partition; ; saved += r.saveDecoded(s) {
+		if len(s.decoded) == 0 {
+			r.decode(s)
+		}
+		if len(s.decoded) == 0 {
+			return saved, p.Buffer.Status().Batches > 0 && s.outputs != nil && s.outputs.input.Awaited() > 0
+		}
+		if p.Owner.Bind(&s.decoded[0]).Offset >= start {
+			return saved, false
+		}
+	}
+}
+
+func (r *Runner[M]) saveDecoded(s *source[M]) (saved int) {
+	var j job[M]
+	s.pop(&j)
+	defer r.memory.release(&j)
+	return r.save(&j)
+}
+
+// save passes the dead letter of j to the outbox, which finishes its offset. It returns how many letters that makes,
+// which is none for a message that is in a loop, and so has enough of them.
+func (r *Runner[M]) save(j *job[M]) int {
+	if deadletter.CheckLoop(j.record) != nil {
+		return 0
+	}
+	f := &failure{state: deadLettering, cause: &callError{text: expiredText}}
+	if j.failure != nil && j.failure.cause != nil {
+		f.attempts, f.cause.text = j.failure.attempts, f.cause.text+": "+j.failure.cause.text
+	}
+	t := task[M]{Key: r.orderKey(j.record.Key), Value: job[M]{source: j.source, offset: j.offset, failure: f}}
+	t.Value.own(j.record)
+	r.submit(&t, outcome{outputs: r.letterOutput(&t.Value), startedAt: r.config.Clock.Mono()})
+	return 1
+}

@@ -137,7 +137,8 @@ func TestMessageThatCompactionHasRemovedIsNotRebuilt(t *testing.T) {
 		b.run(b.marshaler("a"), ConsumerOptions{}, new(deliveries).handle)
 		b.expire(5, 1)
 		b.Kfake().Compact()
-		r := b.replayAll()
+		r, err := b.admin.Replay(within(t, patience), testGroup, DeadLetterFilter{}, ReplayOptions{Force: true})
+		require.NoError(t, err)
 		assert.Equal(t, 4, r.Handled)
 		assert.Equal(t, []UnreplayedMessage{{"t", 0, 2, "gone"}}, r.NotReplayed)
 		assert.Empty(t, r.Notes)
@@ -185,21 +186,19 @@ func TestOnlyTheRequestedDeadLetterYieldsAMessage(t *testing.T) {
 	}
 }
 
-func TestUnreadableDeadLetterTopicHoldsUpNothing(t *testing.T) {
-	fetchFails := func(err *kerr.Error) func(*replayEnv) {
-		return func(b *replayEnv) {
-			b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Topic: "dead", Err: err, Count: -1})
-		}
-	}
+func TestDeadLetterTopicThatOnlyAnOperatorCanRepairHoldsUpNothing(t *testing.T) {
 	for name, c := range map[string]struct {
-		prepare  func(*replayEnv)
-		min, max time.Duration
-		log      string
+		prepare func(*replayEnv)
+		log     string
 	}{
-		"denied":    {fetchFails(kerr.TopicAuthorizationFailed), 0, time.Second, "grant Read on topic dead"},
-		"deleted":   {func(b *replayEnv) { require.NoError(b.t, b.DeleteTopic("dead")) }, 0, time.Second, "unknown topic"},
-		"expired":   {func(b *replayEnv) { require.NoError(b.t, b.DeleteRecords("dead", 0, 1200)) }, 0, time.Second, "no longer has that dead letter"},
-		"no leader": {fetchFails(kerr.LeaderNotAvailable), 20 * time.Second, 25 * time.Second, "cannot be read from topic dead"},
+		"denied": {func(b *replayEnv) {
+			b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Topic: "dead", Err: kerr.TopicAuthorizationFailed, Count: -1})
+		}, "grant Read on topic dead"},
+		"deleted": {func(b *replayEnv) { require.NoError(b.t, b.DeleteTopic("dead")) }, "unknown topic"},
+		"expired": {func(b *replayEnv) { require.NoError(b.t, b.DeleteRecords("dead", 0, 1200)) }, "no longer has that dead letter"},
+		"corrupt": {func(b *replayEnv) {
+			b.OnBatch("dead", 0, func(batch []byte) []byte { batch[len(batch)-2]++; return batch })
+		}, "checksum does not match"},
 	} {
 		simulateSubtest(t, name, func(t *testing.T) {
 			const n, expired = 1200, 1100 // several requests
@@ -228,7 +227,7 @@ func TestUnreadableDeadLetterTopicHoldsUpNothing(t *testing.T) {
 			for _, o := range b.replay(items) {
 				outcomes[o]++
 			}
-			assert.WithinRange(t, time.Now(), began.Add(c.min), began.Add(c.max))
+			assert.WithinRange(t, time.Now(), began, began.Add(time.Second))
 			assert.Equal(t, map[extension.ReplayOutcome]int{extension.ReplayGone: expired, extension.ReplayHandled: n - expired}, outcomes)
 			heard.waitText(t, Trouble, c.log)
 			wg.Wait()
@@ -237,7 +236,7 @@ func TestUnreadableDeadLetterTopicHoldsUpNothing(t *testing.T) {
 	}
 }
 
-func TestHungDeadLetterBrokerDelaysAReplayOnlyOnce(t *testing.T) {
+func TestHungDeadLetterBrokerDelaysOnlyTheExpiredMessages(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		const partitions, each = 8, 20
 		b := &replayEnv{testEnv: newEnvWith(t, testutil.WithBrokers(2), testutil.WithTopic("t", partitions), testutil.WithTopic("dead", 4))}
@@ -260,13 +259,8 @@ func TestHungDeadLetterBrokerDelaysAReplayOnlyOnce(t *testing.T) {
 		}
 		fault := b.Faults().Add(testutil.Fault{Client: "a", Nodes: []int32{1}, Keys: []kmsg.Key{kmsg.Fetch}, Do: testutil.Freeze})
 		time.AfterFunc(time.Second, func() { assert.EqualValues(t, each, c.Stats().Handled, "nothing of partition 0 has expired") })
-		began := time.Now()
-		const expired = (partitions - 1) * each / 2
-		assert.Equal(t, expired, b.replayAll().Gone)
-		assert.WithinRange(t, time.Now(), began.Add(20*time.Second), began.Add(21*time.Second))
-
-		fault.Remove()
-		assert.Equal(t, expired, b.replayAll().Handled)
+		time.AfterFunc(30*time.Second, fault.Remove)
+		assert.Equal(t, partitions*each, b.replayAll().Handled)
 	})
 }
 
@@ -274,12 +268,22 @@ func TestReplayWaitsForANewLeaderOfTheDeadLetterTopic(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newReplayEnv(t, 1)
 		b.produce(0, 3)
-		b.run(b.marshaler("a"), ConsumerOptions{}, new(deliveries).handle)
-		b.expire(3, 3)
+		var d deliveries
+		m := b.marshaler("a")
+		b.run(m, ConsumerOptions{}, d.handle)
+		b.expire(3, 2)
 		items := b.waiting()
 		fault := b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Topic: "dead", Err: kerr.NotLeaderForPartition, Count: -1})
-		time.AfterFunc(10*time.Second, fault.Remove)
-		assert.Equal(t, slices.Repeat([]extension.ReplayOutcome{extension.ReplayHandled}, 3), b.replay(items))
+		time.AfterFunc(30*time.Second, func() {
+			_, replayed := d.sorted()
+			assert.Empty(t, replayed, "a later message has passed the expired ones")
+			assert.ErrorContains(t, m.Healthy(), "not the leader")
+			fault.Remove()
+		})
+		p, err := b.admin.replayItems(within(t, time.Minute), testGroup, items, ControlOptions{}, nil)
+		require.NoError(t, err)
+		assert.Equal(t, 3, p.Count(extension.ReplayHandled))
+		assert.NoError(t, m.Healthy())
 	})
 }
 

@@ -119,7 +119,7 @@ func (r *replayer) parseFlags(args []string) error {
 	f := r.flags
 	r.acceptControlFlags("count what would be replayed, and what is superseded or gone, and list the errors")
 	f.BoolVar(&r.options.OmitSuperseded, "no-superseded", false, "leave out each message that is older than another message of its key, or may be; for states, not for events")
-	f.BoolVar(&r.options.Force, "force", false, "also replay what may do harm: superseded messages of compacted topics, and dead letters that are older than the group's history")
+	f.BoolVar(&r.options.Force, "force", false, "also replay the dead letters whose replay may do harm; it does not override -no-superseded")
 	f.BoolVar(&r.cancel, "cancel", false, "end all of the group's unfinished replays; their dead letters stay waiting")
 	f.Lookup("offset").Usage = "`offset` of the one message to replay; needs -topic and -partition"
 	if err := r.parse(args); err != nil {

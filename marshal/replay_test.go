@@ -339,7 +339,7 @@ func TestOldFormatDeadLettersAreListedAndReplayedFromASharedTopic(t *testing.T) 
 			assert.Equal(t, want, causes, flags)
 		}
 		assert.NotContains(t, s.succeeds("deadletters -dead-letter-topic dead"), "\x1b")
-		out := s.fails(1, "replay -dead-letter-topic dead")
+		out := s.fails(1, "replay -force -dead-letter-topic dead") // one is older than the group
 		assert.Regexp(t, `Replayed 1 of 2 .*\n  1 handled\n  1 gone`, out)
 		assert.NotContains(t, out, "\x1b")
 		assert.Equal(t, []int64{0}, s.takeReplayed())

@@ -165,7 +165,7 @@ func TestMessageThatIsDeadLetteredAgainHasNoDuplicateHeaders(t *testing.T) {
 		}
 		assert.Equal(t, []string{
 			"marshal-topic=t", "marshal-partition=0", "marshal-offset=3", "marshal-group=g", "marshal-attempts=1", "marshal-error=rejected offset 3",
-			"marshal-round=4", "marshal-first-topic=t", "marshal-first-partition=0", "marshal-first-offset=0",
+			"marshal-partitions=1", "marshal-round=4", "marshal-first-topic=t", "marshal-first-partition=0", "marshal-first-offset=0",
 		}, got)
 	})
 }

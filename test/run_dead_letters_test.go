@@ -56,7 +56,7 @@ func TestRunWritesDeadLettersOverTLSAndSASL(t *testing.T) {
 	}
 	assert.Equal(t, []string{
 		"k", "v", "trace=7", "marshal-topic=t", "marshal-partition=0", "marshal-offset=0",
-		"marshal-timestamp=1000000000000", "marshal-group=g", "marshal-attempts=2", "marshal-error=declined",
+		"marshal-timestamp=1000000000000", "marshal-group=g", "marshal-attempts=2", "marshal-error=declined", "marshal-partitions=1",
 	}, got)
 	assert.Nil(t, deadLetters[1].Value)
 }

@@ -412,7 +412,7 @@ func TestExactlyOnceCommitsAllMessagesAndDeadLettersThroughTransactions(t *testi
 			return errors.Join(emitOffset(h, ctx, m), Permanent(errDeclined))
 		})
 		synctest.Wait()
-		h.runner.config.DeadLetterTopic = "dead" // set only now, because Run would look the topic up
+		h.runner.config.DeadLetterTopic, h.runner.config.Client = "dead", new(kafka.Client) // set only now, because Run would look the topic up
 		h.produceKeys(0, "a", "a", "a", "a")
 		entries := h.expect(0, 1, 2)
 		assert.True(t, h.urgent.Load(), "the partition is at MaxInFlight")

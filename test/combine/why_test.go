@@ -242,11 +242,14 @@ func TestWhyReportsAStuckMessageAlongsideAnotherProblemOfItsPartition(t *testing
 					})
 					time.Sleep(20 * time.Second)
 					why := s.why()
-					command := "skip"
-					if otherCode == "postponed" { // those fail too, so a shard may be down
-						command = "peek"
+					command, flags := "skip", ""
+					if s.ro.DeadLetterTopic != "" {
+						flags = " -dead-letter"
 					}
-					assert.Regexp(t, `error `+code+`: offset 20 .*marshal `+command+` .* -offset 20\n`, why)
+					if otherCode == "postponed" { // those fail too, so a shard may be down
+						command, flags = "peek", ""
+					}
+					assert.Regexp(t, `error `+code+`: offset 20 .*marshal `+command+` .* -offset 20`+flags+`\n`, why)
 					assert.Contains(t, why, " "+otherCode+": ")
 					assert.Equal(t, 2, strings.Count(why, "\n"), why)
 					assert.Len(t, p.m.State().Keys[0].Conditions, 1)

@@ -21,10 +21,13 @@ func TestParseRetentionKeepsOnlyTheLimitsThatApply(t *testing.T) {
 		{"delete", "9223372036854775807", "9223372036854775807"}: {-1, -1, false},
 		{"compact", "1000", "100"}:                               {-1, -1, true},
 		{"compact, delete", "1000", "100"}:                       {time.Second, 100, true},
-		{"", "", "many"}:                                         {-1, -1, false},
+		{"", "1000", "100"}:                                      {-1, -1, false},
+		{"delete", "", "many"}:                                   {-1, -1, false},
 	} {
 		assert.Equal(t, want, ParseRetention(map[string]string{"cleanup.policy": settings[0], "retention.ms": settings[1], "retention.bytes": settings[2]}), settings)
 	}
+	assert.Equal(t, time.Second, ParseRetention(map[string]string{"retention.ms": "1000"}).Time)
+	assert.Equal(t, time.Second, ParseRetention(map[string]string{"cleanup.policy": "", "remote.storage.enable": "true", "retention.ms": "1000"}).Time)
 }
 
 func TestExpiryWarnsOnceHalfOfTheTimeIsOver(t *testing.T) {

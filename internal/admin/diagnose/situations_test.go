@@ -440,6 +440,11 @@ func situations() []situation {
 		{"a batch that fills", published(waiting(extension.CauseGathering, 0, "their batch starts when it is full, or after Wait")), `
 			info batching: messages have waited for 1m0s: their batch starts when it is full, or after Wait
 			Lower BatchOptions.Wait if the lag is too high.`},
+		{"a failing message that has expired", func(s *groupBuilder) { published(failing(1, 0, 0))(s); s.Start = 9 }, `
+			error expired: Kafka has removed the offsets below 9, so only this worker, a, has the unfinished messages from offset 5 up to there
+			They are lost if the worker stops or hands the partition over, because the group has no dead-letter topic. Repair the cause without a restart, if you can.
+			error retrying: offset 7 has been retried for 1m0s (attempt 3): the handler failed with an error
+			The owner's log has the error.`},
 		{"a hot key", published(extension.Condition{Kind: extension.ConditionHotKey, Percent: 80}), `
 			warning hot_key: 80% of the waiting messages have the same key as offset 7, and are handled one at a time
 			More workers or a higher Concurrency cannot help. Look at the key, and then make its handler faster, spread its messages over more keys, or order them by a finer RunOptions.Key.

@@ -141,3 +141,11 @@ func TestHintForAMissingTopicNamesItsRetention(t *testing.T) {
 	assert.ErrorContains(t, err, "create it with retention.ms=-1, which keeps every dead letter on disk")
 	assert.Equal(t, "dead-letter topic dlq is missing; create it with retention.ms=-1", Reason(err, 100))
 }
+
+func TestPartitionCountOfAnEarlierRoundIsIgnored(t *testing.T) {
+	headers := releasedHeaders(10, nil)
+	info, _ := Parse(message(0, append(headers, "marshal-partitions=6")...).Headers)
+	assert.EqualValues(t, 6, info.Partitions)
+	info, _ = Parse(message(0, releasedHeaders(11, append(headers, "marshal-partitions=6"))...).Headers)
+	assert.Zero(t, info.Partitions)
+}

@@ -2,6 +2,7 @@ package run
 
 import (
 	"slices"
+	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
@@ -37,6 +38,7 @@ func (o oversized) exceeds(offset int64, room int) bool { return o.offset == off
 type replayRequest struct {
 	*extension.ReplayRequest                           // the version that was last compared with outcomes
 	asked                    *extension.ReplayRequest  // the first version, which may be read without the lock
+	received                 time.Time                 // likewise
 	outcomes                 []extension.ReplayOutcome // ahead of the group's until they are reported
 	messages                 []*replayed               // by entry; nil until it is read
 	next                     int                       // the first entry that has not been read
@@ -73,7 +75,8 @@ func (p *replayBook) follow(requests []*extension.ReplayRequest) (results []exte
 	for _, q := range requests {
 		if unknown[q.ID] != nil && !q.Finished() {
 			kept = append(kept, &replayRequest{
-				ReplayRequest: q, asked: q, outcomes: slices.Clone(q.Outcomes), messages: make([]*replayed, len(q.Entries)),
+				ReplayRequest: q, asked: q, received: time.Now(),
+				outcomes: slices.Clone(q.Outcomes), messages: make([]*replayed, len(q.Entries)),
 			})
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/kafka/records"
@@ -21,8 +22,12 @@ import (
 // with that, which bounds its memory and connections. Their dead letters are interleaved, so the partition whose
 // turn it is also reads those of the others. Each would otherwise fetch the whole dead-letter topic.
 
-// batchTries is how often a record batch must be unreadable before its dead letters count as missing.
-const batchTries = 3
+const (
+	// gatherRequests is how long a new request waits for those of other partitions, which a command writes a few at a time.
+	gatherRequests = 250 * time.Millisecond
+	// batchTries is how often a record batch must be unreadable before its dead letters count as missing.
+	batchTries = 3
+)
 
 var errLetterMissing = errors.New("the topic no longer has that dead letter")
 
@@ -31,6 +36,7 @@ var errLetterMissing = errors.New("the topic no longer has that dead letter")
 // It is called without the lock.
 func (r *Runner[M]) readLetters(own *replayRead[M]) error {
 	s, p, topic := own.source, own.source.partition, own.request.asked.LetterTopic
+	clock.Sleep(s.ctx, gatherRequests-time.Since(own.request.received))
 	select {
 	case r.letterTurn <- struct{}{}:
 		defer func() { <-r.letterTurn }()

@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/testutil"
@@ -106,5 +109,81 @@ func TestReplayWaitsForMemoryOnlyForLargeMessagesAndLogsTheWait(t *testing.T) {
 		result, err = s.admin().ReplayMessage(ctx, "g", "t", 2, 1, marshal.ReplayOptions{})
 		require.NoError(t, err)
 		assert.EqualValues(t, 1, result.Handled)
+	})
+}
+
+// failAll starts a worker that makes a dead letter of each message, and passes replayed ones to replay. It writes
+// messages to all partitions in turn, so that their dead letters are interleaved.
+func (s *fixture) failAll(partitions int32, rounds, each, size int, replay func(*process)) {
+	s.ro.DeadLetterTopic = "dlq"
+	p := s.start("a", func(ctx context.Context, p *process, _ []*marshal.Message) error {
+		if !marshal.IsReplay(ctx) {
+			return marshal.Permanent(errors.New("invalid"))
+		}
+		replay(p)
+		return nil
+	})
+	for round := range rounds {
+		for partition := range partitions {
+			_, err := s.k.Fill("t", partition, each, size)
+			must(s.t, err)
+		}
+		require.True(s.t, within(time.Minute, func() bool { return p.c.Stats().DeadLettered == int64((round+1)*each*int(partitions)) }))
+	}
+}
+
+func (s *fixture) expireAll(partitions int32, next int) {
+	for partition := range partitions {
+		must(s.t, s.k.DeleteRecords("t", partition, int64(next)))
+	}
+}
+
+func TestReplayOfLargeMessagesKeepsToTheMemoryLimit(t *testing.T) {
+	for _, expired := range []bool{false, true} {
+		t.Run(fmt.Sprint("expired ", expired), func(t *testing.T) {
+			const partitions, size, limit = 60, 200_000, 4 << 20
+			withFixture(t, partitions, func(t *testing.T, s *fixture) {
+				s.co.MaxBufferedBytes = limit
+				s.failAll(partitions, 1, 1, size, func(p *process) {
+					time.Sleep(200 * ms)
+					held := 0
+					for _, partition := range p.c.Stats().Partitions {
+						held += partition.BufferedBytes
+					}
+					assert.LessOrEqual(t, held, limit+size)
+				})
+				if expired {
+					s.expireAll(partitions, 1)
+				}
+				began := time.Now()
+				result, err := s.admin().Replay(bg, "g", marshal.DeadLetterFilter{}, marshal.ReplayOptions{})
+				require.NoError(t, err)
+				assert.Equal(t, partitions, result.Handled)
+				assert.Less(t, time.Since(began), 5*time.Second, "a partition must go on as soon as there is room")
+			})
+		})
+	}
+}
+
+func TestReplayOfExpiredMessagesFetchesTheirDeadLettersOnlyAFewTimes(t *testing.T) {
+	const partitions, rounds, each = 40, 10, 4
+	withFixture(t, partitions, func(t *testing.T, s *fixture) {
+		callTime, letterPartitions := time.Duration(1<<rand.N(17))*time.Microsecond, int32(1<<rand.N(4))
+		must(t, s.k.RecreateTopic("dlq", letterPartitions, nil))
+		s.failAll(partitions, rounds, each, 100, func(*process) { time.Sleep(callTime) })
+		s.expireAll(partitions, rounds*each)
+		var fetched atomic.Int64
+		for p := range letterPartitions {
+			s.k.OnFetch("dlq", p, func(p *kmsg.FetchResponseTopicPartition) { fetched.Add(int64(len(p.RecordBatches))) })
+		}
+		admin := s.admin()
+		for _, err := range admin.DeadLetters(bg, "g", marshal.DeadLetterFilter{}) {
+			require.NoError(t, err)
+		}
+		once := fetched.Swap(0)
+		result, err := admin.Replay(bg, "g", marshal.DeadLetterFilter{}, marshal.ReplayOptions{})
+		require.NoError(t, err)
+		assert.Equal(t, partitions*rounds*each, result.Handled)
+		assert.Less(t, fetched.Load(), 5*once, "calls of %v, and %d partitions of dead letters", callTime, letterPartitions)
 	})
 }

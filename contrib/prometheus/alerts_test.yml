@@ -80,6 +80,17 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'marshal_expired_partitions{group="bad",client="a"}', values: 0x5 1x25}
+      - {series: 'marshal_expired_partitions{group="good",client="a"}', values: 0x9 1 0x20}
+    alert_rule_test:
+      - alertname: MarshalMessagesExpired
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, group: bad, client: a}
+            exp_annotations: {summary: "Retention has passed unfinished messages of a, so a crash loses them. Run marshal why -group bad."}
+
+  - interval: 1m
+    input_series:
       - {series: 'marshal_events_total{group="bad",client="a",kind="DrainCut"}', values: 0x5 1x25}
       - {series: 'marshal_events_total{group="good",client="a",kind="DrainCut"}', values: 7x30}
     alert_rule_test:

@@ -47,7 +47,7 @@ func newLetterTool(name, about string, stdout, stderr io.Writer) *letterTool {
 	f.IntVar(&t.partition, "partition", -1, "only messages from the partition with this `number`; -1 means all")
 	f.Int64Var(&t.offset, "offset", 0, "only the message at this `offset`; needs -topic and -partition")
 	f.StringVar(&t.key, "key", "", "only messages with this `key`, escaped as marshal peek prints it")
-	f.StringVar(&t.filter.Error, "error", "", "only errors that contain this `text`; * stands for any text, and ^text$ is a whole error")
+	f.StringVar(&t.filter.Error, "error", "", "only errors that contain this `text`; * stands for any text, and ^row$ is one row of marshal deadletters")
 	f.StringVar(&t.since, "since", "", "only dead letters written since a `time`, or a duration ago, as in 2h")
 	f.StringVar(&t.until, "until", "", "only dead letters written before a `time`, or a duration ago")
 	return t

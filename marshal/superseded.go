@@ -141,9 +141,9 @@ func (l *lister) listSuperseded(ctx context.Context, admin *marshal.Admin) error
 			return l.fail(ctx, admin, err)
 		}
 		if source := originOf(letter.DeadLetter); len(found) < shownSuperseded {
-			key := shortKey(letter.Record.Key)
+			text, _ := deadletter.Divide(letter.Error)
 			found = append(found, row{source, []string{
-				messageName(source), fmt.Sprint("offset ", letter.By), escape(key), escape(deadletter.Readable(deadletter.Shorten(letter.Error))),
+				messageName(source), fmt.Sprint("offset ", letter.By), escape(shortKey(letter.Record.Key)), escape(text),
 			}})
 		}
 	}

@@ -58,7 +58,8 @@ func (r *Runner[M]) beginSaving(s *source[M], limit time.Duration) {
 	if r.config.DeadLetterTopic == "" || s.saving || s.ended() {
 		return
 	}
-	stuck := s.worstFailure(r.config.Clock.Mono(), false, func(*failure) bool { return true }) != nil
+	now := r.config.Clock.Mono()
+	stuck := s.worstFailure(now, false, func(*failure) bool { return true }) != nil || s.hasSlowCall(now)
 	if buffer := s.partition.Buffer; stuck || buffer.Position() < buffer.LogStart() {
 		s.saving = true
 		r.saving++

@@ -117,16 +117,27 @@ func (f Filter) Match(w Waiting) bool {
 
 // matchesError reports whether an error contains a pattern, as it is stored or as a Summary shows it.
 func matchesError(text, pattern string) bool {
-	return containsPattern(text, pattern) || containsPattern(deadletter.Readable(text), pattern) ||
-		isWhole(deadletter.Readable(text[:min(len(text), deadletter.MaxError)]), pattern)
+	return containsPattern(text, pattern) || containsPattern(deadletter.Readable(text), pattern) || isRow(text, pattern)
 }
 
-// isWhole reports whether pattern has the form ^...$, and describes all of text.
-func isWhole(text, pattern string) bool {
-	const edge = "\xff\x00" // no text has it
-	inner, starts := strings.CutPrefix(pattern, "^")
-	inner, ends := strings.CutSuffix(inner, "$")
-	return starts && ends && containsPattern(edge+text+edge, edge+inner+edge)
+// isRow reports whether pattern has the form ^...$, and is all of an error, with * for any of its variable parts.
+func isRow(text, pattern string) bool {
+	pattern, ok := strings.CutPrefix(pattern, "^")
+	if !ok {
+		return false
+	}
+	text, parts := deadletter.Divide(text)
+	end := 0
+	for _, p := range parts {
+		rest, same := strings.CutPrefix(pattern, text[end:p[1]])
+		if !same {
+			if rest, ok = strings.CutPrefix(pattern, text[end:p[0]]+wildcard); !ok {
+				return false
+			}
+		}
+		pattern, end = rest, p[1]
+	}
+	return pattern == text[end:]+"$"
 }
 
 // containsPattern is like strings.Contains, but each * in pattern stands for any text.

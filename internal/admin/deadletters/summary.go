@@ -84,15 +84,16 @@ func (s *shape) add(one Cause, parts [][]int) {
 }
 
 // Causes returns at most limit causes, the most frequent first, and the sum of all others. Their errors have
-// * for the parts that vary. One that is also a part of another error stands between ^ and $.
+// * for the parts that vary. One that could also select another's dead letters stands between ^ and $.
 func (s *Summary) Causes(limit int) (causes []Cause, other Cause) {
-	for _, sh := range s.shapes {
+	keys, mergedKeys := map[string]string{}, map[string]string{} // of the shapes, by error
+	for key, sh := range s.shapes {
 		for _, c := range sh.variants {
-			causes = append(causes, *c)
+			causes, keys[c.Error] = append(causes, *c), key
 		}
 		if merged := sh.all; sh.variants == nil {
 			merged.Error = deadletter.ReplaceParts(merged.Error, sh.parts, wildcard, func(i int) bool { return sh.varies[i] })
-			causes = append(causes, merged)
+			causes, keys[merged.Error], mergedKeys[merged.Error] = append(causes, merged), key, key
 		}
 	}
 	slices.SortFunc(causes, func(a, b Cause) int { return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Error, b.Error)) })
@@ -102,7 +103,10 @@ func (s *Summary) Causes(limit int) (causes []Cause, other Cause) {
 	}
 	shown := slices.Clone(causes[:limit])
 	for i, c := range shown {
-		if slices.ContainsFunc(causes, func(d Cause) bool { return d.Error != c.Error && containsPattern(d.Error, c.Error) }) {
+		if slices.ContainsFunc(causes, func(d Cause) bool {
+			// In the second case, a * of d may stand for the value that c has there.
+			return d.Error != c.Error && (containsPattern(d.Error, c.Error) || strings.Contains(mergedKeys[d.Error], keys[c.Error]))
+		}) {
 			shown[i].Error = "^" + c.Error + "$"
 		}
 	}

@@ -2,6 +2,7 @@ package deadletters
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -94,4 +95,21 @@ func TestDeadLetterSummaryHasABoundedSizeButCountsEveryDeadLetter(t *testing.T) 
 		total.Count += c.Count
 	}
 	assert.Equal(t, n, total.Count)
+}
+
+func TestEachCauseSelectsOnlyItsOwnErrors(t *testing.T) {
+	var s Summary
+	errs := []string{"", "timeout", "dial: timeout", "code 3", "code 30", "SELECT * failed", "SELECT name failed"}
+	for i := range 2 * deadletter.MaxVariants {
+		errs = append(errs, fmt.Sprintf("query %d: timeout", i), fmt.Sprintf("query %d: dial: timeout", i), fmt.Sprintf("code %d from the proxy", i))
+	}
+	for _, text := range errs {
+		s.Add(text, time.Time{}, deadletter.Origin{})
+	}
+	causes, _ := s.Causes(100)
+	require.Len(t, causes, 10)
+	for _, c := range causes {
+		selected := slices.DeleteFunc(slices.Clone(errs), func(text string) bool { return !matchesError(text, c.Error) })
+		assert.Len(t, selected, c.Count, c.Error)
+	}
 }

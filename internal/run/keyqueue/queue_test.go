@@ -149,10 +149,16 @@ func (m *model) step() {
 	p := &m.partitions[m.random.IntN(len(m.partitions))]
 	switch n := m.random.IntN(100); {
 	case n < 5 && len(p.real.Waiting()) > 0:
-		chosen := p.real.Waiting()[m.random.IntN(len(p.real.Waiting()))]
-		p.tasks = slices.DeleteFunc(p.tasks, func(t *modelTask) bool { return t.real == chosen })
-		m.queue.Remove(&p.real, chosen)
-		*chosen = Task[int]{}
+		var chosen []*Task[int]
+		order := m.random.Perm(len(p.real.Waiting()))
+		for _, i := range order[:min(len(order), 1<<m.random.IntN(4))] {
+			chosen = append(chosen, p.real.Waiting()[i])
+		}
+		p.tasks = slices.DeleteFunc(p.tasks, func(t *modelTask) bool { return slices.Contains(chosen, t.real) })
+		m.queue.Remove(&p.real, chosen...)
+		for _, t := range chosen {
+			*t = Task[int]{}
+		}
 	case n < 25:
 		t := &Task[int]{Key: Key(m.random.IntN(7) * 8)} // keys share buckets
 		p.tasks = append(p.tasks, &modelTask{real: t})

@@ -76,11 +76,16 @@ func (s *simulation) checkBusyDrain(w *worker, claim place, d *drain) {
 	}
 }
 
-// coverage counts the seeds that have reached the code paths for a backlog of outputs.
-type coverage struct{ seeds, distant, atOnce, disturbed, overlapped atomic.Int64 }
+// coverage counts the seeds that have reached the code paths for a backlog of outputs, and for repairs.
+type coverage struct {
+	seeds, distant, atOnce, disturbed, overlapped atomic.Int64
+
+	repairs repairCounts
+}
 
 func (r *coverage) add(s *simulation) {
 	r.seeds.Add(1)
+	r.repairs.add(s)
 	if s.gateway == nil {
 		return
 	}
@@ -96,6 +101,6 @@ func (r *coverage) add(s *simulation) {
 
 func (r *coverage) String() string {
 	return fmt.Sprintf("of %d seeds, %d had distant brokers; %d gave a leader several requests at once, of which %d lost, "+
-		"delayed or refused such a request; %d wrote checkpoints concurrently with outputs",
-		r.seeds.Load(), r.distant.Load(), r.atOnce.Load(), r.disturbed.Load(), r.overlapped.Load())
+		"delayed or refused such a request; %d wrote checkpoints concurrently with outputs\n%v",
+		r.seeds.Load(), r.distant.Load(), r.atOnce.Load(), r.disturbed.Load(), r.overlapped.Load(), &r.repairs)
 }

@@ -169,7 +169,7 @@ func (s *simulation) checkOrder(c *call, in *input, earlier map[*input]bool) {
 		}
 		// The simulation does not see when a message goes to DeadLetterTopic.
 		mayBeDeadLetter := !s.Callback && (before.bad() && before.hasFailed() || s.mayBlameGoodMessages())
-		if !before.skipAsked && !mayBeDeadLetter {
+		if !before.skipAsked && !mayBeDeadLetter && !before.mayHaveExpired(c) {
 			s.violate("key order", fmt.Sprintf("%v: %v overtakes %v", c, in, before))
 		}
 	}
@@ -183,7 +183,7 @@ func (s *simulation) checkInFlight(c *call, in *input) {
 	}
 	unfinished := 0
 	for _, before := range s.logs[in.place][:in.offset] {
-		if len(before.successes) == 0 && !before.bad() && !before.skipAsked {
+		if len(before.successes) == 0 && !before.bad() && !before.skipAsked && !before.mayHaveExpired(c) {
 			unfinished++
 		}
 	}

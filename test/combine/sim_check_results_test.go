@@ -28,8 +28,9 @@ type origin struct {
 
 // deadLetter is a record of the dead-letter topic.
 type deadLetter struct {
-	call *call // the call whose error it records; nil after a timeout, a Goexit or crashes
-	at   time.Time
+	call   *call // the call whose error it records; nil after a timeout, a Goexit or crashes
+	at     time.Time
+	bySkip bool // an operator has written it, whatever a worker did with the message meanwhile
 }
 
 // checkResults checks all outputs and dead letters. complete says whether the workers have caught up.
@@ -48,7 +49,7 @@ func (s *simulation) checkResults(complete bool) {
 	for _, in := range s.inputs {
 		s.checkRepeats(in, w)
 		s.checkCrashes(in, w)
-		if complete && !in.mayBeDropped() {
+		if complete && !in.mayBeDropped() && !s.checkExpired(in, w) {
 			s.checkNotLost(in, w)
 			s.checkEndsOnNewest(in, w)
 		}
@@ -111,7 +112,7 @@ func (s *simulation) checkDeadLetters(records []*kgo.Record) map[*input][]deadLe
 				cause = string(header.Value)
 			}
 		}
-		deadLetters[in] = append(deadLetters[in], deadLetter{call: s.checkDeadLetterCause(in, cause), at: record.Timestamp})
+		deadLetters[in] = append(deadLetters[in], deadLetter{call: s.checkDeadLetterCause(in, cause), at: record.Timestamp, bySkip: cause == skippedCause})
 	}
 	return deadLetters
 }
@@ -119,7 +120,14 @@ func (s *simulation) checkDeadLetters(records []*kgo.Record) map[*input][]deadLe
 // checkDeadLetterCause checks that a message was allowed to become a dead letter. It returns the call
 // that the cause names, if any.
 func (s *simulation) checkDeadLetterCause(in *input, cause string) *call {
-	if !in.bad() && !(strings.Contains(cause, "crashed") && s.mayBlameGoodMessages()) {
+	switch {
+	case strings.HasPrefix(cause, expiredCause):
+		if s.happened[eventExpiredSaved]++; in.expiry == nil {
+			s.violate("only expired messages are saved", fmt.Sprintf("%v: %.200s", in, cause))
+		}
+	case cause == skippedCause && in.keepAsked:
+		s.happened[eventSetAside]++
+	case !in.bad() && !(strings.Contains(cause, "crashed") && s.mayBlameGoodMessages()):
 		s.violate("only bad messages are dead letters", fmt.Sprintf("%v: %.200s", in, cause))
 	}
 	prefix, _, _ := strings.Cut(failureFormat, "%")
@@ -151,7 +159,7 @@ func (w written) visible(in *input) []*call {
 // originalDeadLetters counts the dead letters of a message that cannot be from a replay.
 func (s *simulation) originalDeadLetters(in *input, w written) (n int) {
 	for _, l := range w.deadLetters[in] {
-		if l.call != nil && !l.call.replay || l.call == nil && s.count(eventReplay) == 0 {
+		if l.call != nil && !l.call.replay || l.call == nil && !l.bySkip && s.count(eventReplay) == 0 {
 			n++
 		}
 	}
@@ -181,7 +189,7 @@ func (s *simulation) checkNotLost(in *input, w written) {
 		s.violate("at least once", fmt.Sprintf("%v has no result after %d calls and %d successes", in, in.calls, len(in.successes)))
 	}
 	replayed := slices.ContainsFunc(visible, func(c *call) bool { return c.replay })
-	if in.bad() && len(w.deadLetters[in]) > 0 && !replayed && !s.mayBeDiscarded(in) {
+	if len(w.deadLetters[in]) > 0 && !replayed && !s.mayBeDiscarded(in) {
 		s.violate("replay", fmt.Sprintf("the dead letter of %v was not replayed", in))
 	}
 }
@@ -274,6 +282,7 @@ func (s *simulation) checkSavedState(w written) {
 	}
 	for _, in := range s.inputs {
 		due := !in.mayBeDropped() && !in.bad() && len(w.deadLetters[in])+len(in.deadLetters) == 0
+		due = due && (in.expiry == nil || len(in.successes) > 0) // checkExpired checks the others
 		if n := counts[in]; n > 1 || n == 0 && due {
 			s.violate("exact state", fmt.Sprintf("the saved state has %v %d times", in, n))
 		}

@@ -15,6 +15,7 @@ import (
 // checkEvent checks an event that a worker has reported. The caller holds the lock.
 func (s *simulation) checkEvent(w *worker, e marshal.Event) {
 	s.checkReport(w, fmt.Sprint(e.Text, e.Err))
+	s.followExpiries(w, e)
 	switch claim := (place{Topic: e.Topic, Partition: e.Partition}); e.Kind {
 	case marshal.ClaimDraining:
 		w.draining[claim] = &drain{began: time.Now(), written: s.busyOutputBytes()}

@@ -47,7 +47,11 @@ const (
 	eventKill         event = "kill" // a message kills the process
 	eventDrainTimeout event = "drain timeout"
 	eventSeekInHook   event = "seek in OnAssigned"
+	eventSetAside     event = "dead letter of a skip"
 )
+
+// skippedCause is the error of a dead letter that Admin.SkipToDeadLetter has written.
+const skippedCause = "skipped by an operator"
 
 const maxWorkers = 4
 
@@ -74,11 +78,16 @@ func (s *simulation) cause(e event, r *rand.Rand) {
 		return
 	}
 	t := target{worker: pick(r, live...), place: pick(r, s.places...), lasts: pick(r, 30*ms, 300*ms, time.Second, 3*time.Second), rng: r}
+	s.causeAt(e, t)
+}
+
+// causeAt is like cause for a given target.
+func (s *simulation) causeAt(e event, t target) {
 	s.history.Printf("event: %s (%v, %v, %v)", e, t.worker, t.place, t.lasts)
 	s.locked(func() { s.happened[e]++ })
 	switch e {
 	case eventJoin:
-		if len(live) < maxWorkers {
+		if len(s.liveWorkers()) < maxWorkers {
 			s.join()
 		}
 	case eventStopAll:
@@ -94,6 +103,8 @@ func (s *simulation) cause(e event, r *rand.Rand) {
 		s.copyRefusedWrites(t)
 	case eventLateSeek:
 		s.seekLate(t)
+	case eventExpireFailing:
+		s.expireFailing(t)
 	default:
 		s.locked(func() { s.launch(e, t) })
 	}
@@ -155,6 +166,8 @@ func (s *simulation) launch(e event, t target) {
 		s.replay(t)
 	case eventDiscard:
 		s.discard(t)
+	case eventCancelReplay:
+		s.cancelReplay(t)
 	}
 }
 
@@ -305,7 +318,8 @@ func (s *simulation) drain(t target) {
 	})
 }
 
-// skip skips a message that is running, or one of the first that are unfinished.
+// skip skips a message that is running, or one of the first that are unfinished. Some skips
+// write a dead letter, so their messages must still be handled in the end.
 func (s *simulation) skip(t target) {
 	var candidates []*input
 	for c := range t.worker.running {
@@ -323,8 +337,13 @@ func (s *simulation) skip(t target) {
 	}
 	in := pick(t.rng, candidates[:min(len(candidates), 6)]...)
 	in.skipAsked = true
+	skip, asked := s.admin.Skip, &in.dropAsked
+	if !s.Callback && !s.readsAgain() && oneIn(t.rng, 2) {
+		skip, asked = s.admin.SkipToDeadLetter, &in.keepAsked
+	}
+	*asked = true
 	s.command(fmt.Sprint("skip of ", in), func(ctx context.Context) error {
-		_, err := s.admin.Skip(ctx, "g", in.Topic, in.Partition, in.offset, noOptions)
+		_, err := skip(ctx, "g", in.Topic, in.Partition, in.offset, noOptions)
 		if err == nil {
 			s.locked(func() { in.skippedAt = time.Now() })
 		}

@@ -95,6 +95,10 @@ func (s *simulation) begin(ctx context.Context, w *worker, msgs []*marshal.Messa
 	w.running[c] = true
 	for _, in := range c.inputs {
 		in.calls++
+		if in.lastCall != nil && in.lastCall.partOf(in.place).token != c.partOf(in.place).token {
+			in.failingSince = time.Time{}
+		}
+		in.lastCall = c
 		if in.keySequence != nil && !slices.Contains(in.keySequence.running, c) {
 			in.keySequence.running = append(in.keySequence.running, c)
 		}
@@ -265,6 +269,7 @@ func (s *simulation) noteFailure(in *input) {
 		s.lastProgress = time.Now()
 	}
 	in.failedAt = time.Now()
+	in.failingSince = cmp.Or(in.failingSince, in.failedAt)
 }
 
 // finish returns the result of a call, and applies the messages that succeed to the application's
@@ -406,6 +411,7 @@ func (s *simulation) noteDelay(ctx context.Context, c *call, in *input, err erro
 		in.delayedBy, in.notBefore = c, time.Now().Add(d)
 	} else if d, ok := marshal.IsPostponed(err); ok {
 		in.postponed++
+		in.failingSince = time.Time{}
 		in.delayedBy, in.notBefore = c, time.Now().Add(max(d, ms))
 	}
 }

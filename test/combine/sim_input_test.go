@@ -55,19 +55,24 @@ type input struct {
 	postponesLeft int // how many more times it is postponed; a call does so with probability 1/2, so that some postponements follow a failure or happen in a replay
 
 	deleted   bool      // its topic was deleted
+	expiry    *expiry   // not nil if retention may have removed it while it was unfinished
 	skipAsked bool      // an operator may have skipped it
+	dropAsked bool      // with Skip
+	keepAsked bool      // with SkipToDeadLetter
 	skippedAt time.Time // when the skip was known to be in effect
 
-	copies      int // how many of its records were in refused Produce batches that a proxy later sent again
-	calls       int
-	postponed   int // how many of those calls postponed it
-	firstCall   time.Time
-	failedAt    time.Time // the time of its latest failure
-	successes   []*call
-	deadLetters []*call // successful calls of OnDeadLetter
-	kills       []*call
-	delayedBy   *call // the last call that returned Postpone, RetryAfter or Unavailable for it
-	notBefore   time.Time
+	copies       int // how many of its records were in refused Produce batches that a proxy later sent again
+	calls        int
+	postponed    int // how many of those calls postponed it
+	firstCall    time.Time
+	lastCall     *call
+	failedAt     time.Time // the time of its latest failure
+	failingSince time.Time // the time of its first failure under the claim of lastCall, after any postponement
+	successes    []*call
+	deadLetters  []*call // successful calls of OnDeadLetter
+	kills        []*call
+	delayedBy    *call // the last call that returned Postpone, RetryAfter or Unavailable for it
+	notBefore    time.Time
 }
 
 // keySequence is a sequence of messages that must be handled in order.
@@ -93,7 +98,7 @@ func (in *input) bad() bool {
 func (in *input) hasFailed() bool { return !in.failedAt.IsZero() }
 
 // mayBeDropped reports whether the message needs no result.
-func (in *input) mayBeDropped() bool { return in.skipAsked || in.deleted }
+func (in *input) mayBeDropped() bool { return in.dropAsked || in.deleted }
 
 // inputOf returns the input with the given value, or nil.
 func (s *simulation) inputOf(value []byte) *input {
@@ -126,7 +131,8 @@ func (s *simulation) addInput(p place) *input {
 	in.value = append(fmt.Appendf(nil, "%d ", in.id), make([]byte, r.IntN(s.Padding+1))...)
 	in.key = s.chooseKey(r, in.offset)
 	in.outputs = s.chooseOutputs(r)
-	in.fate = s.chooseFate(r, in)
+	in.fate = cmp.Or(s.nextFate, s.chooseFate(r, in))
+	s.nextFate = ""
 	switch in.fate {
 	case fateError, fatePanic, fateGoexit, fateTimeout: // fail at most MaxAttempts-2 times, which leaves one attempt for an outage and one to succeed
 		in.failuresLeft = 1 + r.IntN(cmp.Or(s.Run.MaxAttempts, 4)-2)

@@ -105,6 +105,7 @@ func newPlan(seed uint64) plan {
 	p.choosePostponements(rand.New(rand.NewPCG(seed, 2)))
 	p.choosePropagationEvents(rand.New(rand.NewPCG(seed, 3)))
 	p.chooseExpiry(rand.New(rand.NewPCG(seed, 10)))
+	p.chooseCancellations()
 	return p
 }
 

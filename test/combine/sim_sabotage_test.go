@@ -94,6 +94,11 @@ func TestSimulationNoticesBrokenPromises(t *testing.T) {
 			sabotage: func(_ *consumer, r *run) { r.DeadLetterTopic = "" },
 			want:     []string{"progress"},
 		},
+		"nowhere to save expired messages": {
+			plan:     func(p *plan) { p.Backlog, p.Steps, p.Events = 1, 2, []event{eventExpireFailing} },
+			sabotage: func(_ *consumer, r *run) { r.DeadLetterTopic = "" },
+			want:     []string{"expired messages are saved"},
+		},
 		"skipped backlog": {
 			sabotage: func(c *consumer, _ *run) { c.StartOffset = marshal.StartLatest },
 			want:     []string{"at least once"},

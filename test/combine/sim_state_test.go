@@ -44,7 +44,8 @@ type simulation struct {
 	inputs       []*input           // by ID
 	logs         map[place][]*input // by offset
 	keySequences map[keySequenceID]*keySequence
-	killers      int // how many messages with fateKiller have been produced
+	killers      int  // how many messages with fateKiller have been produced
+	nextFate     fate // if set, the fate of the next message
 	calls        []*call
 	store        map[place]*storedState // the application's database
 
@@ -56,6 +57,7 @@ type simulation struct {
 	inProgress map[string]bool // names of commands
 	seeks      []*seek
 	discards   discards
+	expiries   []*expiry
 	pausedAt   map[place]time.Time
 	down       bool // the handler's dependency is down
 	storeDown  bool // the store of OnDeadLetter is down

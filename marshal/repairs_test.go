@@ -348,3 +348,18 @@ func TestFailingWriteOfExpiredMessagesHoldsAHandoverOnlyForDrainTimeout(t *testi
 		assert.Less(t, time.Since(began), limit+time.Second)
 	})
 }
+
+func TestTerminateWaitsForNoCallUnlessAMessageHasExpired(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		cluster := testutil.NewCluster(t, testutil.WithTopic("orders", 1), testutil.WithTopic("dead", 1))
+		g := &repairGroup{deadLetterGroup: &deadLetterGroup{fleet: &fleet{t, cluster}}, mode: "Run"}
+		g.add(0, 1, "", "stuck")
+		g.add(0, 1, "", "hang")
+		g.start()
+		time.Sleep(5 * time.Second)
+		began := time.Now()
+		g.consumer.Terminate(false)
+		assert.Less(t, time.Since(began), time.Second)
+		assert.Empty(t, g.waiting())
+	})
+}

@@ -9,7 +9,6 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/problems"
-	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
@@ -35,13 +34,22 @@ func (r *Runner[M]) SaveExpired(p *Partition[M], limit time.Duration) {
 // SaveAllExpired is like SaveExpired for the partitions of a runner that is stopping, but waits for the result.
 // It does nothing if Run is ending by itself, and has therefore done that.
 func (r *Runner[M]) SaveAllExpired(ctx context.Context) {
-	if r.stop.Err() == nil && r.beginSavingAll() {
-		r.awaitDrain(ctx)
+	if r.stop.Err() != nil {
+		return
+	}
+	r.beginSavingAll()
+	for r.isSaving() && clock.Sleep(ctx, expiredPoll) {
 	}
 }
 
-// beginSavingAll reports whether any partition may have expired messages. It is called without the lock.
-func (r *Runner[M]) beginSavingAll() bool {
+func (r *Runner[M]) isSaving() bool {
+	r.lockAndStopSeries()
+	defer r.unlock()
+	return r.saving > 0
+}
+
+// beginSavingAll is called without the lock.
+func (r *Runner[M]) beginSavingAll() {
 	r.lockAndStopSeries()
 	defer r.unlock()
 	for _, l := range r.lanes {
@@ -49,7 +57,6 @@ func (r *Runner[M]) beginSavingAll() bool {
 			r.beginSaving(l.Value, r.config.DrainTimeout)
 		}
 	}
-	return r.saving > 0
 }
 
 // beginSaving starts saveExpired if s may have expired messages. What the fetcher knows of the log's start can be
@@ -81,12 +88,14 @@ func (r *Runner[M]) saveExpired(s *source[M], limit time.Duration, refresh bool)
 	first, start, saved := p.Buffer.Position(), p.Buffer.LogStart(), 0
 	for first < start && !s.ended() && (!p.Owner.Open() || r.stopping()) { // a handover can be called off
 		waited := r.config.Clock.Mono() - began
-		if !r.hasBusyBelow(s, start, waited >= limit/3) || waited >= limit/2 {
-			saved += r.saveQueued(s, start)
-			n, more := r.saveFetched(s, start)
-			if saved += n; !more || waited >= limit {
-				break
-			}
+		busy := r.hasBusyBelow(s, start, waited >= limit/3)
+		if !busy || waited >= limit/2 {
+			saved += r.saveQueued(s, start) + r.saveFetched(s, start)
+		}
+		// A written letter makes room for the next fetched message.
+		writing := saved > 0 && s.outputs.input.Awaited() > 0
+		if !busy && !writing || waited >= limit {
+			break
 		}
 		r.unlock()
 		clock.Sleep(s.ctx, expiredPoll)
@@ -123,7 +132,7 @@ func (r *Runner[M]) hasBusyBelow(s *source[M], start int64, cancel bool) (busy b
 
 // saveQueued saves the tasks of s below start, and returns their number. It leaves out those that a call may be
 // changing, which is any call but a retry of Run's handler.
-func (r *Runner[M]) saveQueued(s *source[M], start int64) (saved int) {
+func (r *Runner[M]) saveQueued(s *source[M], start int64) int {
 	r.batches.withdraw(s)
 	waiting := slices.DeleteFunc(slices.Clone(s.lane.Waiting()), func(t *task[M]) bool { return !t.Value.isBelow(s, start) })
 	running := slices.DeleteFunc(slices.Clone(s.lane.Running()), func(t *task[M]) bool {
@@ -133,51 +142,39 @@ func (r *Runner[M]) saveQueued(s *source[M], start int64) (saved int) {
 	tasks := slices.Concat(running, waiting)
 	slices.SortFunc(tasks, func(a, b *task[M]) int { return cmp.Compare(a.Value.offset, b.Value.offset) })
 	for _, t := range tasks {
-		saved += r.save(&t.Value)
+		r.save(&t.Value)
 	}
 	for _, t := range running {
 		r.skipActive(t)
 	}
 	r.queue.Remove(s.lane, waiting...)
 	r.recycle(waiting...)
-	return saved
+	return len(tasks)
 }
 
-// saveFetched saves the messages of s below start that are not tasks yet. It reports whether there may be more once
-// those have been written, and have made room.
-func (r *Runner[M]) saveFetched(s *source[M], start int64) (saved int, more bool) {
-	for p := s.partition; ; saved += r.saveDecoded(s) {
+// saveFetched is saveQueued for the messages that are not tasks yet, as far as there is room to decode them.
+func (r *Runner[M]) saveFetched(s *source[M], start int64) (saved int) {
+	for ; ; saved++ {
 		if len(s.decoded) == 0 {
 			r.decode(s)
 		}
-		if len(s.decoded) == 0 {
-			return saved, p.Buffer.Status().Batches > 0 && s.outputs != nil && s.outputs.input.Awaited() > 0
+		if len(s.decoded) == 0 || s.partition.Owner.Bind(&s.decoded[0]).Offset >= start {
+			return saved
 		}
-		if p.Owner.Bind(&s.decoded[0]).Offset >= start {
-			return saved, false
-		}
+		var j job[M]
+		s.pop(&j)
+		r.save(&j)
+		r.memory.release(&j)
 	}
 }
 
-func (r *Runner[M]) saveDecoded(s *source[M]) (saved int) {
-	var j job[M]
-	s.pop(&j)
-	defer r.memory.release(&j)
-	return r.save(&j)
-}
-
-// save passes the dead letter of j to the outbox, which finishes its offset. It returns how many letters that makes,
-// which is none for a message that is in a loop, and so has enough of them.
-func (r *Runner[M]) save(j *job[M]) int {
-	if deadletter.CheckLoop(j.record) != nil {
-		return 0
-	}
+// save passes the dead letter of j to the outbox, which finishes its offset.
+func (r *Runner[M]) save(j *job[M]) {
 	f := &failure{state: deadLettering, cause: &callError{text: expiredText}}
-	if j.failure != nil && j.failure.cause != nil {
+	if j.failure != nil && j.failure.cause != nil && j.failure.cause.batch == nil { // a batch's error may be about another message
 		f.attempts, f.cause.text = j.failure.attempts, f.cause.text+": "+j.failure.cause.text
 	}
 	t := task[M]{Key: r.orderKey(j.record.Key), Value: job[M]{source: j.source, offset: j.offset, failure: f}}
 	t.Value.own(j.record)
 	r.submit(&t, outcome{outputs: r.letterOutput(&t.Value), startedAt: r.config.Clock.Mono()})
-	return 1
 }

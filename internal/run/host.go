@@ -103,7 +103,8 @@ type Host[M any] interface {
 	Touch()
 	// Asking says that a worker has become free, or that all are busy again.
 	Asking(free bool)
-	// NotifyIdle signals that the last call of a partition that was dropped has returned.
+	// NotifyIdle signals that the last call of a partition that was dropped has returned, or that a
+	// replay has a late outcome.
 	NotifyIdle()
 	// Warn writes a log line.
 	Warn(text string)

@@ -15,8 +15,9 @@ const maxReplayed = 1024
 
 // replayBook keeps the records of a partition's replay requests under one claim.
 type replayBook struct {
-	requests []*replayRequest // oldest first
-	reading  bool             // Runner.readReplay is running
+	requests []*replayRequest         // oldest first
+	late     []extension.ReplayResult // that a cancellation may have overtaken; see extension.MarkOvertaken
+	reading  bool                     // Runner.readReplay is running
 
 	room, sharedRoom chan struct{} // signalled when messages falls; the second is Runner.replayRoom
 
@@ -49,8 +50,9 @@ type replayRequest struct {
 type replayed struct {
 	request *replayRequest
 	offset  int64
-	entries []int // several if it became a dead letter more than once; nil once it has an outcome
+	entries []int // several if it became a dead letter more than once
 	bytes   int
+	ended   bool // it has an outcome
 }
 
 // follow makes the book agree with the group's requests. It returns the outcomes that they lack, and the
@@ -64,9 +66,6 @@ func (p *replayBook) follow(requests []*extension.ReplayRequest) (results []exte
 	for _, q := range p.requests {
 		current := unknown[q.ID]
 		delete(unknown, q.ID)
-		if current != q.ReplayRequest {
-			results = q.appendOvertaken(results, current)
-		}
 		dropped = append(dropped, p.adopt(q, current)...)
 		if current != nil && !current.Finished() {
 			kept, results = append(kept, q), q.appendResults(results)
@@ -80,7 +79,7 @@ func (p *replayBook) follow(requests []*extension.ReplayRequest) (results []exte
 			})
 		}
 	}
-	p.requests = kept
+	results, p.requests, p.late = append(results, p.late...), kept, nil
 	return results, dropped
 }
 
@@ -90,8 +89,14 @@ func (p *replayBook) adopt(q *replayRequest, current *extension.ReplayRequest) (
 	if current == q.ReplayRequest {
 		return nil
 	}
+	unreported := q.appendResults(nil)
 	if current != nil && len(current.Entries) == len(q.Entries) {
 		q.ReplayRequest = current
+	}
+	for _, r := range unreported {
+		if r.Outcome != extension.ReplaySkipped && q.Overtook(r) {
+			p.late = append(p.late, r)
+		}
 	}
 	for i := range q.outcomes {
 		if q.outcomes[i] != extension.ReplayPending || q.ReplayRequest == current && current.Outcomes[i] == extension.ReplayPending {
@@ -150,17 +155,6 @@ func (q *replayRequest) appendResults(results []extension.ReplayResult) []extens
 	return results
 }
 
-// appendOvertaken appends the outcomes that were not reported before the group's version of q was cancelled. That
-// version may be nil.
-func (q *replayRequest) appendOvertaken(results []extension.ReplayResult, current *extension.ReplayRequest) []extension.ReplayResult {
-	for _, r := range q.appendResults(nil) {
-		if current != nil && r.Outcome != extension.ReplaySkipped && current.Overtook(r) {
-			results = append(results, r)
-		}
-	}
-	return results
-}
-
 // unread returns the oldest request that has entries to read, and their distinct offsets.
 func (p *replayBook) unread() (*replayRequest, []int64) {
 	for _, q := range p.requests {
@@ -177,15 +171,19 @@ func (p *replayBook) unread() (*replayRequest, []int64) {
 	return nil, nil
 }
 
-// finish records the outcome of m, unless it has one.
+// finish records the outcome of m. If it has one, that came from the group, and this one is late.
 func (p *replayBook) finish(m *replayed, outcome extension.ReplayOutcome) {
-	if m.entries == nil {
+	for _, i := range m.entries {
+		if m.ended {
+			p.late = append(p.late, extension.ReplayResult{Request: m.request.ID, Index: i, Outcome: outcome})
+		} else {
+			m.request.outcomes[i], m.request.messages[i] = outcome, nil
+		}
+	}
+	if m.ended {
 		return
 	}
-	for _, i := range m.entries {
-		m.request.outcomes[i], m.request.messages[i] = outcome, nil
-	}
-	m.entries, p.messages, p.bytes = nil, p.messages-1, p.bytes-m.bytes
+	m.ended, p.messages, p.bytes = true, p.messages-1, p.bytes-m.bytes
 	clock.Notify(p.room)
 	clock.Notify(p.sharedRoom)
 }

@@ -222,7 +222,7 @@ func (r *Runner[M]) remove(t *task[M]) {
 
 // notifyDrains is called when tasks of s are no longer active.
 func (r *Runner[M]) notifyDrains(s *source[M]) {
-	if r.active == 0 && r.awaited() == 0 && r.stopping() {
+	if r.active == 0 && r.awaited() == 0 && r.stop.Err() != nil {
 		clock.Notify(r.drained)
 	}
 	switch l := s.lane; {

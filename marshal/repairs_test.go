@@ -192,9 +192,7 @@ func TestCancelEndsAReplayAndLeavesTheRestWaiting(t *testing.T) {
 		handled, waiting := g.takeHandled(), g.waiting()
 		assert.Greater(t, len(waiting), letters/4)
 		assert.Subset(t, slices.Concat(handled, waiting), all)
-		if g.mode != "ExactlyOnce" { // which aborts the transaction of the latest calls
-			assert.LessOrEqual(t, len(handled)+len(waiting), letters+8, "only the running calls may be repeated")
-		}
+		assert.LessOrEqual(t, len(handled)+len(waiting), letters+8, "only the running calls may be repeated")
 		assert.Contains(t, g.succeeds("log"), "cancels the replay of")
 		assert.Contains(t, g.succeeds("replay -cancel"), "Nothing to do")
 		g.succeeds("replay")

@@ -3,8 +3,10 @@ package run
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/run/output"
 )
 
 // A dead-letter replay delivers messages that the group has finished before. One goroutine per
@@ -51,14 +53,21 @@ func (r *Runner[M]) Replay(p *Partition[M], requests []*extension.ReplayRequest)
 	return results
 }
 
-// dropReplayed removes the task of m, or cancels its call.
+// dropReplayed removes the task of m, or cancels its call. If that call has succeeded and the replay is cancelled,
+// its outputs get as long as in a drain, or the next replay would repeat them.
 func (r *Runner[M]) dropReplayed(p *Partition[M], m *replayed) {
 	l := r.lanes[p.Key]
 	if l == nil || l.Value == nil || l.Value.partition != p {
 		return
 	}
 	s, matches := l.Value, func(t *task[M]) bool { return t.Value.replayed == m }
-	if i := slices.IndexFunc(s.replayed, matches); i >= 0 {
+	if m.submitted && m.request.Outcomes[m.entries[0]] == extension.ReplayRefused {
+		time.AfterFunc(r.config.DrainTimeout, func() {
+			r.lockAndStopSeries()
+			defer r.unlock()
+			r.dropOutputs(s, func(e *output.Entry) bool { return s.outputs.replayed[e] == m })
+		})
+	} else if i := slices.IndexFunc(s.replayed, matches); i >= 0 {
 		r.recycle(s.replayed[i])
 		s.replayed = slices.Delete(s.replayed, i, i+1)
 	} else if i := slices.IndexFunc(l.Waiting(), matches); i >= 0 {

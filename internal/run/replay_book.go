@@ -52,7 +52,9 @@ type replayed struct {
 	offset  int64
 	entries []int // several if it became a dead letter more than once
 	bytes   int
-	ended   bool // it has an outcome
+
+	submitted bool // its call has succeeded, and the outbox has it
+	ended     bool // it has an outcome
 }
 
 // follow makes the book agree with the group's requests. It returns the outcomes that they lack, and the

@@ -278,6 +278,10 @@ func TestReplayWaitsForANewLeaderOfTheDeadLetterTopic(t *testing.T) {
 			_, replayed := d.sorted()
 			assert.Empty(t, replayed, "a later message has passed the expired ones")
 			assert.ErrorContains(t, m.Healthy(), "not the leader")
+			why, err := b.admin.Why(t.Context(), testGroup, "t", 0)
+			if assert.NoError(t, err) && assert.NotEmpty(t, why.Problems) {
+				assert.Contains(t, why.Problems[0].Advice, "read from the dead-letter topic")
+			}
 			fault.Remove()
 		})
 		p, err := b.admin.replayItems(within(t, time.Minute), testGroup, items, ControlOptions{}, nil)

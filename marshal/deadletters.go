@@ -16,9 +16,10 @@ import (
 
 const aboutDeadLetters = `
 Counts a group's dead letters that have not been replayed or discarded, by error. A * stands for a part
-of the error that varies, and EXAMPLE is a message to give to marshal peek. It reads the dead-letter
-topic with read_committed, which needs Read permission on it, and writes nothing. With
-DescribeConfigs permission, it also says when the topic's retention can delete the oldest of them.
+of the error that varies, and EXAMPLE is a message to give to marshal peek. An error stands between ^
+and $ if it would otherwise select other rows too when you pass it to -error. The command reads the
+dead-letter topic with read_committed, which needs Read permission on it, and writes nothing.
+With DescribeConfigs permission, it also says when the topic's retention can delete the oldest of them.
 
   marshal deadletters -group billing
   marshal deadletters -group billing -error "order * not found" -since 2h -json > letters.jsonl

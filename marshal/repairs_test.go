@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	logtest "github.com/sirupsen/logrus/hooks/test"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -35,6 +36,7 @@ type repairGroup struct {
 	callTime time.Duration
 
 	consumer *marshal.Consumer // nil for a forwarder
+	log      func() string
 	produced int
 	handled  []int // guarded by mu
 }
@@ -83,10 +85,18 @@ func (g *repairGroup) start() {
 				w.WriteHeader(http.StatusInternalServerError)
 			}
 		}, "-dead-letter-topic", "dead", "-concurrency", "4", "-max-attempts", "1000")
-		g.stop = func() { w.stop() }
+		g.stop, g.log = func() { w.stop() }, w.log
 		return
 	}
-	m, err := marshal.NewMarshaler("w1", "orders", g.Addrs(), g.network(), marshal.WithLogger(testutil.Logger(g.t)))
+	logger := testutil.Logger(g.t)
+	entries := logtest.NewLocal(logger)
+	g.log = func() (text string) {
+		for _, e := range entries.AllEntries() {
+			text += e.Message + "\n"
+		}
+		return text
+	}
+	m, err := marshal.NewMarshaler("w1", "orders", g.Addrs(), g.network(), marshal.WithLogger(logger))
 	require.NoError(g.t, err)
 	c, err := m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{ExactlyOnce: g.mode == "ExactlyOnce", MaxInFlight: 50})
 	require.NoError(g.t, err)
@@ -338,6 +348,7 @@ func TestFailingWriteOfExpiredMessagesHoldsAHandoverOnlyForDrainTimeout(t *testi
 		})
 		began := time.Now()
 		g.stop()
+		assert.Contains(t, g.log(), "the unfinished messages from offset 0 up to there are lost")
 		assert.Positive(t, refused.Load())
 		limit := 5 * time.Second
 		if g.mode == "forward" {

@@ -179,12 +179,14 @@ func (r *replayer) failure(ctx context.Context, result *marshal.ReplayResult, st
 	switch {
 	case err == nil && (left == 0 || r.options.DryRun):
 		return nil
+	case err == nil && left == result.Undecided:
+		return fmt.Errorf("left %s waiting for you to decide about", count(left, r.unit))
 	case err == nil:
 		return fmt.Errorf("could not replay %s", count(left, r.unit))
 	case errors.Is(err, deadletters.ErrNoTopic):
 		return fmt.Errorf("%w. %s", r.explain(ctx, err), seekInstead)
 	case r.joined && result.Pending > 0:
-		return fmt.Errorf("%w. To stop the workers: %s", r.explain(ctx, err), r.cancelCommand())
+		return fmt.Errorf("%w. To cancel the replay: %s", r.explain(ctx, err), r.cancelCommand())
 	case started, missing, errors.Is(err, marshal.ErrMemberTooOld):
 		return r.explain(ctx, err)
 	}
@@ -289,6 +291,9 @@ func (r *replayer) nextSteps(p *marshal.ReplayResult) (lines []string) {
 		lines = append(lines, supersededAdvice)
 		if !one && p.Superseded > p.PossiblySuperseded {
 			lines = append(lines, "To list the superseded ones: "+r.supersededCommand())
+		}
+		if !one && p.Undecided > p.BeforeHistory {
+			lines = append(lines, `Compare the possibly superseded ones with your own data. They have "superseded":null in: marshal deadletters -json`+r.selection())
 		}
 	}
 	switch {

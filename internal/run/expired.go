@@ -3,6 +3,7 @@ package run
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -20,6 +21,8 @@ import (
 const expiredPoll = 5 * time.Millisecond
 
 const expiredText = "the message expired from its topic before it was handled"
+
+var errUnsaved = errors.New("their dead letters could not be written before the partition was given up")
 
 // SaveExpired begins to turn the expired messages of p into dead letters, within a time limit. The drain of p
 // must have begun.
@@ -86,14 +89,15 @@ func (r *Runner[M]) saveExpired(s *source[M], limit time.Duration, refresh bool)
 	r.lockAndStopSeries()
 	defer r.unlock()
 	first, start, saved := p.Buffer.Position(), p.Buffer.LogStart(), 0
-	for first < start && !s.ended() && (!p.Owner.Open() || r.stopping()) { // a handover can be called off
+	leaving := func() bool { return !p.Owner.Open() || r.stopping() } // a handover can be called off
+	for first < start && !s.ended() && leaving() {
 		waited := r.config.Clock.Mono() - began
 		busy := r.hasBusyBelow(s, start, waited >= limit/3)
 		if !busy || waited >= limit/2 {
 			saved += r.saveQueued(s, start) + r.saveFetched(s, start)
 		}
 		// A written letter makes room for the next fetched message.
-		writing := saved > 0 && s.outputs.input.Awaited() > 0
+		writing := s.outputs != nil && s.outputs.input.Awaited() > 0
 		if !busy && !writing || waited >= limit {
 			break
 		}
@@ -101,9 +105,11 @@ func (r *Runner[M]) saveExpired(s *source[M], limit time.Duration, refresh bool)
 		clock.Sleep(s.ctx, expiredPoll)
 		r.lockAndStopSeries()
 	}
-	if saved > 0 {
-		p.Owner.Trouble(first, nil, fmt.Sprintf("%s: Kafka no longer has the offsets below %d, so the unfinished messages among them (%d) go to dead-letter topic %s",
-			problems.KeyName(p.Key), start, saved, r.config.DeadLetterTopic))
+	expired := fmt.Sprintf("%s: Kafka no longer has the offsets below %d", problems.KeyName(p.Key), start)
+	if left := p.Buffer.Position(); left < start && p.Buffer.IsPending(left) && (s.ended() || leaving()) {
+		p.Owner.Trouble(left, errUnsaved, fmt.Sprintf("%s, and the unfinished messages from offset %d up to there are lost: %v", expired, left, errUnsaved))
+	} else if saved > 0 {
+		p.Owner.Trouble(first, nil, fmt.Sprintf("%s, so the unfinished messages among them (%d) go to dead-letter topic %s", expired, saved, r.config.DeadLetterTopic))
 	}
 	s.saving = false
 	r.saving--

@@ -75,6 +75,11 @@ func (g *Group) condition(c *report, of Partition) Problem {
 		p.Text = fmt.Sprintf("the owner has been unable to read it for %v", age)
 		p.Advice = "Check the partition's leader and the workers' ACLs. Raise MaxBatchBytes for an oversized batch. " +
 			"For a corrupt batch or an offset that is out of range, use marshal seek; the messages that it passes stay unprocessed."
+		if c.Replayed {
+			p.Text = fmt.Sprintf("the owner has been unable to read offset %d for %v", c.Offset, age)
+			p.Advice = "An expired message is read from the dead-letter topic, so check the leaders of both topics. " +
+				"The owner's log names the one that fails. The replay goes on after the repair, unless you end it with marshal replay -cancel."
+		}
 	case "unread":
 		p.Text = fmt.Sprintf("messages are ready, but the application has taken none for %v", age)
 		g.adviseOnUnread(c, &p)

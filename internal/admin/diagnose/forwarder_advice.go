@@ -46,6 +46,9 @@ func (g *Group) forwarderAdvice(p Problem, sources sharing, member *lease.Instan
 	case "unread":
 		return "The forwarder is sending as many requests as it may, and they have not ended. Read the service's log. " + unanswered
 	case "failed":
+		if sources.has(func(r *report) bool { return r.Replayed }) {
+			return ""
+		}
 		return "Check the partition's leader and the forwarders' ACLs. If a batch is corrupt or too large to read, or the offset is " +
 			"out of range, marshal seek can pass it; the messages that it passes are never sent."
 	case "crash_loop":

@@ -71,7 +71,7 @@ func (g *Group) expired(p Partition, owner *lease.Instance) Problem {
 	}
 	if g.reports.HasLetterTopic {
 		problem.Advice = "They become dead letters when the worker hands the partition over, as in a deploy or after marshal drain. " +
-			"They are lost if it crashes, or runs release 0.16.0 or earlier."
+			"They are lost if it crashes, cannot write to the dead-letter topic then, or runs release 0.16.0 or earlier."
 	}
 	return problem
 }

@@ -41,7 +41,7 @@ func (r *Reports) AddConditions(w *lease.World, ext *extension.State) {
 				Kind: c.Kind.String(), Reason: c.Reason, Offset: c.Offset, Since: time.UnixMilli(c.Since), Attempts: c.Attempts, Failing: c.Failing,
 				Full: c.Full, Batch: c.Batch, Cause: c.Cause, PerHour: c.PerHour, Percent: c.Percent,
 				Letters: c.Letters, LettersToCallback: c.LettersToCallback, Count: c.Count, Successes: c.Successes, Detail: c.Detail,
-				Fault: c.Fault, Replayed: c.Kind.NamesMessage() && ext.Replays().Pending(c.Key, c.Offset),
+				Fault: c.Fault, Replayed: (c.Kind.NamesMessage() || c.Kind == extension.ConditionFailed) && ext.Replays().Pending(c.Key, c.Offset),
 			})
 		}
 	}

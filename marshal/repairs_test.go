@@ -348,7 +348,7 @@ func TestFailingWriteOfExpiredMessagesHoldsAHandoverOnlyForDrainTimeout(t *testi
 		})
 		began := time.Now()
 		g.stop()
-		assert.Contains(t, g.log(), "the unfinished messages from offset 0 up to there are lost")
+		assert.Contains(t, g.log(), "the message at offset 0 is lost")
 		assert.Positive(t, refused.Load())
 		limit := 5 * time.Second
 		if g.mode == "forward" {
@@ -370,5 +370,23 @@ func TestTerminateWaitsForNoCallUnlessAMessageHasExpired(t *testing.T) {
 		g.consumer.Terminate(false)
 		assert.Less(t, time.Since(began), time.Second)
 		assert.Empty(t, g.waiting())
+	})
+}
+
+func TestExpiredMessageThatIsTooLargeIsTheOnlyOneLost(t *testing.T) {
+	inEachMode(t, 1, func(t *testing.T, g *repairGroup) {
+		require.NoError(t, g.RecreateTopic("dead", 1, map[string]string{"max.message.bytes": "20000"}))
+		large := testutil.Message{Key: []byte("k"), Value: []byte("0 stuck"), Headers: []kmsg.Header{{Key: "noise", Value: make([]byte, 30_000)}}}
+		_, _ = rand.NewChaCha8([32]byte{}).Read(large.Headers[0].Value)
+		_, err := g.Produce("orders", 0, large)
+		require.NoError(t, err)
+		g.produced++
+		g.add(0, 5, "k", "stuck")
+		g.start()
+		time.Sleep(5 * time.Second)
+		require.NoError(t, g.DeleteRecords("orders", 0, 6))
+		g.stop()
+		assert.Equal(t, numbers(1, 6), g.waiting())
+		assert.Contains(t, g.log(), "the message at offset 0 is lost")
 	})
 }

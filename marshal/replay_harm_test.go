@@ -168,8 +168,7 @@ func TestMessageIsPossiblySupersededIfItsTopicHasGrown(t *testing.T) {
 
 func TestDeadLettersOfATopicThatIsNoLongerReadAreRefusedAtOnce(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		s := newFixedGroup(t, nil, "a=bug")
-		s.stop()
+		s := newFixedGroup(t, nil, "a=bug drained=bug")
 		require.NoError(t, s.CreateTopic("other", 1, nil))
 		m, err := marshal.NewMarshaler("w2", "orders", s.Addrs(), s.network(), marshal.WithLogger(testutil.Logger(t)))
 		require.NoError(t, err)
@@ -177,6 +176,9 @@ func TestDeadLettersOfATopicThatIsNoLongerReadAreRefusedAtOnce(t *testing.T) {
 		c, err := m.NewConsumer([]string{"other"}, marshal.ConsumerOptions{})
 		require.NoError(t, err)
 		s.waitFor("its claim", func() bool { return c.GetCurrentLoad() == 1 })
+		s.succeeds("drain -client w1")
+		assert.Contains(t, s.succeeds("replay -key drained"), "1 handled", "a drained worker keeps what no other can take")
+		s.stop()
 		began := time.Now()
 		assert.Contains(t, s.fails(1, "replay"), "1 refused")
 		assert.Less(t, time.Since(began), time.Second)

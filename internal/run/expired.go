@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/problems"
+	"github.com/kafka-marshal/marshal/internal/run/output"
 	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
@@ -17,12 +19,14 @@ import (
 // letter when its partition is given up. These letters go through the outbox, which writes many of one key at once,
 // keeps their order, and makes the drain wait.
 
-// expiredPoll is how often saveExpired looks again while it waits for calls or for room.
-const expiredPoll = 5 * time.Millisecond
+const (
+	expiredPoll = 5 * time.Millisecond // how often saveExpired looks again while it waits for calls or writes
+	savingTime  = 5 * time.Second      // the end of a longer drain; see saveExpired
 
-const expiredText = "the message expired from its topic before it was handled"
+	expiredText = "the message expired from its topic before it was handled"
+)
 
-var errUnsaved = errors.New("their dead letters could not be written before the partition was given up")
+var errUnsaved = errors.New("not all dead letters could be written before the partition was given up")
 
 // SaveExpired begins to turn the expired messages of p into dead letters, within a time limit. The drain of p
 // must have begun.
@@ -40,7 +44,7 @@ func (r *Runner[M]) SaveAllExpired(ctx context.Context) {
 	if r.stop.Err() != nil {
 		return
 	}
-	r.beginSavingAll()
+	r.beginSavingAll(min(r.config.DrainTimeout, savingTime))
 	for r.isSaving() && clock.Sleep(ctx, expiredPoll) {
 	}
 }
@@ -52,12 +56,12 @@ func (r *Runner[M]) isSaving() bool {
 }
 
 // beginSavingAll is called without the lock.
-func (r *Runner[M]) beginSavingAll() {
+func (r *Runner[M]) beginSavingAll(limit time.Duration) {
 	r.lockAndStopSeries()
 	defer r.unlock()
 	for _, l := range r.lanes {
 		if l.Value != nil {
-			r.beginSaving(l.Value, r.config.DrainTimeout)
+			r.beginSaving(l.Value, limit)
 		}
 	}
 }
@@ -77,12 +81,12 @@ func (r *Runner[M]) beginSaving(s *source[M], limit time.Duration) {
 	}
 }
 
-// saveExpired gives the calls of expired messages a third of the time to finish, and then cancels them. The second
-// half of the time is for the writes. It is called without the lock.
+// saveExpired lets the calls of expired messages finish, until a third of savingTime has passed, and then cancels
+// them. The second half of that time is for the writes. It is called without the lock.
 func (r *Runner[M]) saveExpired(s *source[M], limit time.Duration, refresh bool) {
-	p, began := s.partition, r.config.Clock.Mono()
+	p, deadline, last := s.partition, r.config.Clock.Mono()+limit, min(limit, savingTime)
 	if refresh {
-		ctx, cancel := context.WithTimeout(s.ctx, limit/3)
+		ctx, cancel := context.WithTimeout(s.ctx, last/3)
 		p.Buffer.RefreshLogStart(ctx)
 		cancel()
 	}
@@ -91,14 +95,14 @@ func (r *Runner[M]) saveExpired(s *source[M], limit time.Duration, refresh bool)
 	first, start, saved := p.Buffer.Position(), p.Buffer.LogStart(), 0
 	leaving := func() bool { return !p.Owner.Open() || r.stopping() } // a handover can be called off
 	for first < start && !s.ended() && leaving() {
-		waited := r.config.Clock.Mono() - began
-		busy := r.hasBusyBelow(s, start, waited >= limit/3)
-		if !busy || waited >= limit/2 {
+		left := deadline - r.config.Clock.Mono()
+		busy := r.hasBusyBelow(s, start, left <= last*2/3)
+		if !busy || left <= last/2 {
 			saved += r.saveQueued(s, start) + r.saveFetched(s, start)
 		}
 		// A written letter makes room for the next fetched message.
-		writing := s.outputs != nil && s.outputs.input.Awaited() > 0
-		if !busy && !writing || waited >= limit {
+		writing := s.outputs != nil && (r.dropRejected(s, start) || s.outputs.input.Awaited() > 0)
+		if !busy && !writing || left <= 0 {
 			break
 		}
 		r.unlock()
@@ -106,14 +110,25 @@ func (r *Runner[M]) saveExpired(s *source[M], limit time.Duration, refresh bool)
 		r.lockAndStopSeries()
 	}
 	expired := fmt.Sprintf("%s: Kafka no longer has the offsets below %d", problems.KeyName(p.Key), start)
-	if left := p.Buffer.Position(); left < start && p.Buffer.IsPending(left) && (s.ended() || leaving()) {
-		p.Owner.Trouble(left, errUnsaved, fmt.Sprintf("%s, and the unfinished messages from offset %d up to there are lost: %v", expired, left, errUnsaved))
+	if lost := p.Buffer.Position(); lost < start && p.Buffer.IsPending(lost) && (s.ended() || leaving()) {
+		p.Owner.Trouble(lost, errUnsaved, fmt.Sprintf("%s, so the message at offset %d is lost, and later ones may be: %v", expired, lost, errUnsaved))
 	} else if saved > 0 {
 		p.Owner.Trouble(first, nil, fmt.Sprintf("%s, so the unfinished messages among them (%d) go to dead-letter topic %s", expired, saved, r.config.DeadLetterTopic))
 	}
 	s.saving = false
 	r.saving--
 	r.noteDrained(s)
+}
+
+// dropRejected gives up an entry below start that Kafka will never accept, such as one that is too large. The later
+// ones of its key would be lost with it. It reports whether there was one.
+func (r *Runner[M]) dropRejected(s *source[M], start int64) bool {
+	f, _ := s.outputs.input.WorstFailure(0)
+	if !f.Refused || f.Offset >= start || !kafka.Rejected(f.Err) {
+		return false
+	}
+	r.dropOutputs(s, func(e *output.Entry) bool { return e.Offset == f.Offset })
+	return true
 }
 
 // isBelow reports whether j is an unfinished message of s below an offset.

@@ -23,7 +23,7 @@ type replayBook struct {
 
 	messages, bytes int       // read, and without an outcome
 	reserved        int       // further bytes, for an oversized message that is being read
-	refused         oversized // the last message that a read had no room for
+	refused         oversized // the last message that a read had no room for, unless a later one has fitted
 }
 
 // oversized is a message that exceeds the room of its partition. The zero value is none.

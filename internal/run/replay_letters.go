@@ -100,11 +100,11 @@ func (r *Runner[M]) planLetterReads(own *replayRead[M]) []*replayRead[M] {
 			continue
 		}
 		read := r.planRead(s)
-		if read == nil || read.request.asked.LetterTopic != own.request.asked.LetterTopic || read.room < r.replayShare()/4 {
+		if read == nil || read.request.asked.LetterTopic != own.request.asked.LetterTopic {
 			continue
 		}
 		expired, _ := slices.BinarySearch(read.offsets, s.partition.Buffer.LogStart())
-		if read.offsets = read.offsets[:expired]; expired > 0 && !s.partition.replays.refused.exceeds(read.offsets[0], read.room) {
+		if read.offsets = read.offsets[:expired]; expired > 0 && read.room >= max(r.replayShare()/4, s.partition.replays.refused.bytes) {
 			reads = append(reads, read)
 		}
 	}

@@ -93,6 +93,7 @@ func (r *Runner[M]) awaitReplayRoom(s *source[M]) *replayRead[M] {
 }
 
 // reserve gives read room for one more message, unless replays have used up their part of the worker's memory.
+// They can count on a quarter of that, and may take all but the quarter that responses need if it is free.
 func (r *Runner[M]) reserve(read *replayRead[M], bytes int) bool {
 	used := 0
 	for _, l := range r.lanes {
@@ -100,7 +101,8 @@ func (r *Runner[M]) reserve(read *replayRead[M], bytes int) bool {
 			used += l.Value.partition.replays.bytes + l.Value.partition.replays.reserved
 		}
 	}
-	if used > 0 && used >= r.replayShare()*r.config.Fetcher.Partitions() {
+	quarter := r.replayShare() * r.config.Fetcher.Partitions()
+	if used > 0 && (used >= 3*quarter || used >= quarter && r.config.Fetcher.HoldsTooMuch()) {
 		return false
 	}
 	read.source.partition.replays.reserved += bytes
@@ -138,10 +140,10 @@ func (r *Runner[M]) addReplayed(read *replayRead[M]) {
 	finished := p.Buffer.FinishedNow()
 	r.lockAndStopSeries()
 	defer r.unlock()
-	found := read.found
+	found, fitted := read.found, len(read.found) > 0 && read.reserved == 0
 	p.replays.reserved -= read.reserved
 	read.found, read.reserved = nil, 0
-	if read.refused.bytes > 0 {
+	if read.refused.bytes > 0 || fitted {
 		p.replays.refused = read.refused
 	}
 	if s.ended() {

@@ -46,3 +46,16 @@ func TestExpiredMessagesAreKeptIfAWorkerStopsDuringACall(t *testing.T) {
 		}
 	}
 }
+
+func TestCallOfAnExpiredMessageMayUseMostOfALongDrain(t *testing.T) {
+	withFixture(t, 1, func(t *testing.T, s *fixture) {
+		s.co.DrainTimeout, s.ro.DeadLetterTopic = 35*time.Second, "dlq"
+		s.put(0, 1, distinctKey)
+		p := s.start("a", func(ctx context.Context, _ *process, _ []*marshal.Message) error { return sleep(ctx, 50*time.Second) })
+		time.Sleep(time.Second)
+		must(t, s.k.DeleteRecords("t", 0, 1))
+		time.Sleep(30 * time.Second)
+		p.c.Terminate(true)
+		assert.EqualValues(t, 1, p.c.Stats().Handled)
+	})
+}

@@ -187,3 +187,21 @@ func TestReplayOfExpiredMessagesFetchesTheirDeadLettersOnlyAFewTimes(t *testing.
 		assert.Less(t, fetched.Load(), 5*once, "calls of %v, and %d partitions of dead letters", callTime, letterPartitions)
 	})
 }
+
+func TestAFewStuckLargeMessagesDoNotHoldUpTheReplayOfOthers(t *testing.T) {
+	const partitions, stuck = 16, 6
+	withFixture(t, partitions, func(t *testing.T, s *fixture) {
+		s.co.MaxBufferedBytes = 4 << 20
+		var calls atomic.Int32
+		s.failAll(partitions, 1, 1, 200_000, func(*process) {
+			if calls.Add(1) <= stuck {
+				time.Sleep(10 * time.Second)
+			}
+		})
+		ctx, cancel := context.WithTimeout(bg, 5*time.Second)
+		defer cancel()
+		result, _ := s.admin().Replay(ctx, "g", marshal.DeadLetterFilter{}, marshal.ReplayOptions{})
+		assert.Equal(t, partitions-stuck, result.Handled)
+		time.Sleep(10 * time.Second)
+	})
+}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/consume/reader"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 // Cancel ends the unfinished replays of a group. It is not safe for concurrent use.
@@ -35,6 +36,7 @@ func (c Cancel) Execute(ctx context.Context) error {
 	sent := map[uint64]time.Time{}
 	step := func(v View) bool {
 		open := slices.DeleteFunc(slices.Clone(v.Log.Extension().Replays().Requests()), (*extension.ReplayRequest).Finished)
+		slices.Reverse(open) // or an owner would go on with a later request, whose messages would pass the earlier ones
 		for _, q := range open[:min(len(open), maxUnconfirmed)] {
 			if time.Since(sent[q.ID]) < controlResend || v.Log.World().Instance(v.Self) == nil {
 				continue
@@ -52,4 +54,15 @@ func (c Cancel) Execute(ctx context.Context) error {
 	}
 	awaitCheckpoint(ctx, m)
 	return nil
+}
+
+// cancellations returns what a replay must write after another command has cancelled it. That command may not have
+// seen a request that was on its way. The newest comes first, as in Cancel.Execute.
+func (r *Replay) cancellations(now time.Time) (due []lease.Directive) {
+	for _, f := range slices.Backward(r.requests) {
+		if len(due) < maxUnconfirmed && now.Sub(f.cancelled) >= controlResend {
+			f.cancelled, due = now, append(due, f.Cancellation(r.Progress.By, r.Reason))
+		}
+	}
+	return due
 }

@@ -24,6 +24,9 @@ const (
 	WhyMoved   = "The topic of such a message has gained partitions, so a later one of the same key may be in another partition."
 )
 
+// settingsLimit keeps a broker that cannot describe a topic from using up the time of the whole command.
+const settingsLimit = 10 * time.Second
+
 // HistoryStart returns the time before which a group may have forgotten its replays and discards, or the zero time.
 // It allows for the error of the workers' clocks, and ignores a start that lies in the future.
 func HistoryStart(w *lease.World, now time.Time) time.Time {
@@ -72,7 +75,9 @@ func (p *Plan) isCompacted(ctx context.Context, client *kafka.Client, topic stri
 	var settings map[string]string
 	_, err := reader.Describe(ctx, client, topic)
 	if err == nil {
-		settings, err = client.TopicSettings(ctx, topic)
+		attempt, cancel := context.WithTimeout(ctx, settingsLimit)
+		defer cancel()
+		settings, err = client.TopicSettings(attempt, topic)
 	}
 	_, refused := errors.AsType[*kafka.BrokerError](err)
 	switch {

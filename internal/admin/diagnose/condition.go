@@ -129,7 +129,7 @@ const (
 )
 
 // message explains a condition that names a message. It offers to skip the message only if nothing
-// suggests that another one, or a dependency, is at fault, and Kafka still has it.
+// suggests that another one, or a dependency, is at fault.
 func (g *Group) message(c *report, age time.Duration, expired bool) Problem {
 	p := Problem{Code: c.Kind, Severity: Error, Offset: c.Offset, Advice: logHasError}
 	switch c.Kind {
@@ -147,13 +147,14 @@ func (g *Group) message(c *report, age time.Duration, expired bool) Problem {
 		}
 	}
 	skip := fmt.Sprint(Command("skip", g.name, c.key), " -offset ", c.Offset)
-	if g.reports.HasLetterTopic {
-		skip += " -dead-letter"
+	// Run blocks a key only if it could not write the dead letter, and then the command could not either.
+	if g.reports.HasLetterTopic && (c.Kind != "blocked" || c.Cause == extension.CauseOutput) {
+		skip += deadLetterFlag
 	}
 	switch {
 	case c.Cause == extension.CauseUsual:
 		p.Severity, p.Advice = Info, usualAdvice
-	case expired && c.Cause != extension.CauseOutput:
+	case expired && g.reports.HasLetterTopic && c.Cause != extension.CauseOutput: // a handover keeps it
 	case c.Cause == extension.CausePostponed:
 		p.Code, p.Severity, p.Text = "postponed", Warning, fmt.Sprintf("offset %d has been postponed for %v", c.Offset, age)
 		p.Advice, p.Command = logHasError+" The message is retried when the handler asked, and no attempt is counted.", peek(c.key, c.Offset)
@@ -183,14 +184,16 @@ func (g *Group) message(c *report, age time.Duration, expired bool) Problem {
 	case c.blameless:
 		p.Command = peek(c.key, c.Offset)
 	default:
-		p.Advice, p.Command = p.Advice+" "+g.skipAdvice(), skip
+		p.Advice, p.Command = p.Advice+" "+skipAdvice(skip), skip
 	}
 	return p
 }
 
-// skipAdvice introduces the command that skips a message.
-func (g *Group) skipAdvice() string {
-	if g.reports.HasLetterTopic {
+const deadLetterFlag = " -dead-letter"
+
+// skipAdvice introduces a command that skips a message.
+func skipAdvice(command string) string {
+	if strings.HasSuffix(command, deadLetterFlag) {
 		return "To let its key go on, skip the message. It becomes a dead letter, which you can replay after a fix."
 	}
 	return "If the message may stay unprocessed, skip it."

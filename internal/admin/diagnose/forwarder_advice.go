@@ -108,7 +108,7 @@ func (g *Group) failureAdvice(p Problem, sources sharing) string {
 	}
 	switch {
 	case strings.HasPrefix(p.Command, "marshal skip"):
-		say(g.skipAdvice())
+		say(skipAdvice(p.Command))
 	case strings.HasPrefix(p.Command, "marshal deadletters"):
 		say("List the dead letters to see their errors; marshal replay sends them again.")
 	}

@@ -444,7 +444,15 @@ func situations() []situation {
 			error expired: Kafka has removed the offsets below 9, so only this worker, a, has the unfinished messages from offset 5 up to there
 			They are lost if the worker stops or hands the partition over, because the group has no dead-letter topic. Repair the cause without a restart, if you can.
 			error retrying: offset 7 has been retried for 1m0s (attempt 3): the handler failed with an error
-			The owner's log has the error.`},
+			The owner's log has the error. If the message may stay unprocessed, skip it.
+			marshal skip -group 'my group' -topic orders -partition 0 -offset 7`},
+		{"a dead letter that cannot be written", func(s *groupBuilder) {
+			published(extension.Condition{Kind: extension.ConditionBlocked, Failing: 1, Reason: "the dead letter is too large"})(s)
+			s.HasLetterTopic = true
+		}, `
+			error blocked: Run gave up on offset 7, which has been unfinished for 1m0s: the dead letter is too large
+			The owner's log has the error. To set such a message aside, repair the cause that keeps it from becoming a dead letter. If the message may stay unprocessed, skip it.
+			marshal skip -group 'my group' -topic orders -partition 0 -offset 7`},
 		{"a hot key", published(extension.Condition{Kind: extension.ConditionHotKey, Percent: 80}), `
 			warning hot_key: 80% of the waiting messages have the same key as offset 7, and are handled one at a time
 			More workers or a higher Concurrency cannot help. Look at the key, and then make its handler faster, spread its messages over more keys, or order them by a finer RunOptions.Key.

@@ -18,6 +18,8 @@ func (p *Partition) LogStart() int64 {
 
 // RefreshLogStart asks the leader for LogStart, which stays as it is if that fails.
 func (p *Partition) RefreshLogStart(ctx context.Context) {
+	ctx, release := p.fetcher.config.Client.HoldMerged(ctx) // all partitions may ask at once
+	defer release()
 	query := kafka.OffsetQuery{Topic: p.topic, Partition: p.id, At: sarama.OffsetOldest}
 	if start := p.fetcher.config.Client.Offsets(ctx, []kafka.OffsetQuery{query})[0]; start.Err == nil {
 		p.noteLogStart(start.Offset)

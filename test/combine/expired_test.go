@@ -55,7 +55,7 @@ func TestCallOfAnExpiredMessageMayUseMostOfALongDrain(t *testing.T) {
 		time.Sleep(time.Second)
 		must(t, s.k.DeleteRecords("t", 0, 1))
 		time.Sleep(30 * time.Second)
-		p.c.Terminate(true)
+		p.stop()
 		assert.EqualValues(t, 1, p.c.Stats().Handled)
 	})
 }

@@ -17,7 +17,7 @@ import (
 // the latest. It needs Read on the message's topic, and Read and Write on the dead-letter topic.
 //
 // If the write fails, nothing is skipped. No dead letter is written for a message that is finished or skipped
-// already, or that has a waiting one. So repeating the call is safe.
+// already, or if a search of up to 5 s finds a waiting one. So repeating the call is safe.
 func (a *Admin) SkipToDeadLetter(ctx context.Context, group, topic string, partition int32, offset int64, o ControlOptions) (ControlResult, error) {
 	a.mustBeReal()
 	c := a.newCommand(group, extension.Control{Kind: extension.Skip, Key: lease.Key{Topic: topic, Partition: partition}, Offset: offset}, o)

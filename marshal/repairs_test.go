@@ -278,6 +278,20 @@ func TestSkipSetsAStuckMessageAside(t *testing.T) {
 	})
 }
 
+func TestSkipDoesNotWaitForASlowSearchOfTheDeadLetters(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})
+		s.produce("a=bug")
+		s.waitForCommit(1)
+		s.succeeds("pause -topic orders")
+		s.produce("b=ok")
+		fault := s.Kfake().Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Fetch}, Topic: "dead", Err: kerr.NotLeaderForPartition, Count: -1})
+		s.succeeds("skip -topic orders -partition 0 -offset 1 -dead-letter")
+		fault.Remove()
+		assert.Len(t, s.export(""), 2)
+	})
+}
+
 func TestSkipKeepsAReplayedMessageThatIsStuckAndHasExpired(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		s := newDeadLetterGroup(t, marshal.RunOptions{DeadLetterTopic: "dead"})

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"time"
 
 	"github.com/IBM/sarama"
 
@@ -13,11 +14,16 @@ import (
 	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 )
 
+// findLimit is how long Find reads. A second dead letter is better than a key that stays blocked.
+const findLimit = 5 * time.Second
+
 // Find looks for the waiting dead letters of a message that is about to be skipped. m is nil if Kafka no longer
 // has that. Find reports whether one of them outlasts the skip, which ends those that are being replayed. It
 // also returns m, or else the message as one of the latter has it.
 func (b *Backlog) Find(ctx context.Context, key lease.Key, offset int64, m *sarama.ConsumerMessage) (_ *sarama.ConsumerMessage, outlasts bool, err error) {
-	err = b.Read(ctx, func(w Waiting) bool {
+	search, cancel := context.WithTimeout(ctx, findLimit)
+	defer cancel()
+	err = b.Read(search, func(w Waiting) bool {
 		if w.Source.Topic != key.Topic || w.Source.Partition != key.Partition || w.Source.Offset != offset {
 			return true
 		}
@@ -28,6 +34,9 @@ func (b *Backlog) Find(ctx context.Context, key lease.Key, offset int64, m *sara
 		}
 		return !outlasts
 	})
+	if search.Err() != nil {
+		err = ctx.Err()
+	}
 	return m, outlasts, err
 }
 

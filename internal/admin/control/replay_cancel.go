@@ -12,7 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// Cancel ends the unfinished replays of a group. It is not safe for concurrent use.
+// Cancel ends the unfinished replays of a group.
 type Cancel struct {
 	Group      Group
 	By, Reason string

@@ -51,7 +51,7 @@ type entry struct {
 	expired      bool   // it is known to be below the start of its partition, and has a dead letter
 	partitions   int32  // of its topic when its dead letter was written; 0 if unknown
 	moved        bool   // the topic is known to have more now
-	compacted    bool   // its topic is known to be
+	compacted    bool   // its topic is known to be compacted
 }
 
 // Plan selects up to limit of the waiting dead letters. validTopic checks a topic name.

@@ -53,8 +53,8 @@ type Backlog struct {
 	Marks     Marks
 	Requested extension.LetterIndex
 
-	HistoryStart  time.Time // see the function
-	OmitForgotten bool      // Plan leaves out older dead letters
+	HistoryStart  time.Time // the group may have forgotten its replays and discards from before then
+	OmitForgotten bool      // Plan leaves out the dead letters that are older than that
 }
 
 // Read passes the waiting dead letters to visit, partition by partition, until it returns false.

@@ -3,11 +3,11 @@ package deadletters
 import (
 	"cmp"
 	"context"
-	"errors"
 	"time"
 
 	"github.com/IBM/sarama"
 
+	"github.com/kafka-marshal/marshal/internal/consume/reader"
 	"github.com/kafka-marshal/marshal/internal/kafka"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -44,13 +44,5 @@ func (b *Backlog) Find(ctx context.Context, key lease.Key, offset int64, m *sara
 func Write(ctx context.Context, client *kafka.Client, name string, m *sarama.ConsumerMessage, f deadletter.Failure) error {
 	topic := deadletter.NewTopic(client, name, nil)
 	letters := []deadletter.Letter{{Message: m, Failure: f, Delivery: topic.NewDelivery(ctx)}}
-	for backoff := new(kafka.Backoff); ; {
-		err := topic.Write(ctx, letters)[0]
-		if !kafka.Retriable(err) || errors.Is(err, kafka.ErrUnknownTopic) {
-			return err
-		}
-		if backoff.Wait(ctx) != nil {
-			return errors.Join(ctx.Err(), err)
-		}
-	}
+	return reader.Persist(ctx, func() error { return topic.Write(ctx, letters)[0] })
 }

@@ -74,7 +74,7 @@ func TestDeadLettersAreReadableByFranzGo(t *testing.T) {
 		fetches := reader.PollFetches(ctx)
 		require.NoError(t, fetches.Err(), "after %d dead letters", len(seen))
 		for _, letter := range fetches.Records() {
-			require.Len(t, letter.Headers, len(own)+7)
+			require.Len(t, letter.Headers, len(own)+8)
 			assert.Equal(t, own, letter.Headers[:len(own)])
 			headers := map[string]string{}
 			for _, h := range letter.Headers[len(own):] {
@@ -87,7 +87,7 @@ func TestDeadLettersAreReadableByFranzGo(t *testing.T) {
 			assert.Equal(t, map[string]string{
 				"marshal-topic": source.Topic, "marshal-partition": "0", "marshal-offset": strconv.Itoa(offset),
 				"marshal-timestamp": fmt.Sprint(source.Timestamp.UnixMilli()), "marshal-group": s.group,
-				"marshal-attempts": "1", "marshal-error": "rejected",
+				"marshal-attempts": "1", "marshal-error": "rejected", "marshal-partitions": "1",
 			}, headers)
 			assert.Equal(t, source.Key, letter.Key)
 			assert.True(t, bytes.Equal(source.Value, letter.Value) && (source.Value == nil) == (letter.Value == nil), "value at offset %d", offset)

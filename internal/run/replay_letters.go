@@ -169,7 +169,8 @@ func (l *letterPass) run(ctx context.Context) {
 		if bad, ok := errors.AsType[*records.Error](err); ok {
 			next, unreadable = max(next, bad.LostTo), true
 		}
-		switch tries++; {
+		tries++
+		switch {
 		case kafka.Unauthorized(err):
 			l.lasting = err
 			return

@@ -70,6 +70,17 @@ func (s *simulation) forgetReplayDelays() {
 	}
 }
 
+// countReplays counts the successful replays of a message. A call that ignores its context may succeed after its replay
+// was cancelled. Its dead letter stays waiting, so that call does not count.
+func (s *simulation) countReplays(in *input) (n int) {
+	for _, c := range in.successes {
+		if c.replay && (!c.cancelled || s.count(eventReplayCancelled) == 0) {
+			n++
+		}
+	}
+	return n
+}
+
 func (s *simulation) checkNoReplayIsPending(ctx context.Context) error {
 	for l, err := range s.admin.DeadLetters(ctx, "g", marshal.DeadLetterFilter{DeadLetterTopic: "dlq"}) {
 		if err != nil {

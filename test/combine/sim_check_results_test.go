@@ -218,7 +218,7 @@ func (s *simulation) checkRepeats(in *input, w written) {
 	if deadLetters > 1 && s.repeatsRuledOut() {
 		s.violate("no repeats", fmt.Sprintf("%v has %d dead letters", in, deadLetters))
 	}
-	if n := len(in.successes) - len(originals(in.successes)); n > 1 && s.repeatsRuledOut() && !s.Callback {
+	if n := s.countReplays(in); n > 1 && s.repeatsRuledOut() && !s.Callback {
 		s.violate("no repeats", fmt.Sprintf("%v was replayed %d times", in, n))
 	}
 }

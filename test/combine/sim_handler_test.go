@@ -41,6 +41,7 @@ type call struct {
 	unavailable bool // it has returned Unavailable
 	postponed   bool // it has returned Postpone for all its messages
 	abandoned   bool // a Seek has ended the drain that was waiting for it
+	cancelled   bool // its context was cancelled before it returned
 }
 
 // part describes the messages that a call has of one partition.
@@ -278,6 +279,7 @@ func (s *simulation) noteFailure(in *input) {
 func (s *simulation) finish(ctx context.Context, c *call, msgs []*marshal.Message) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	c.cancelled = errors.Is(ctx.Err(), context.Canceled)
 	namesFailures := s.Batches && oneIn(c.rng, 2)
 	failed := marshal.BatchErrors{}
 	failedSequences := map[*keySequence]bool{}

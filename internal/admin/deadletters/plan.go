@@ -61,7 +61,8 @@ func (b *Backlog) Plan(ctx context.Context, limit int, match func(Waiting) bool,
 	err := b.Read(ctx, func(w Waiting) bool {
 		if b.OmitForgotten && b.isForgotten(w) { // however many there are, they must not take the places of newer ones
 			selected := match(w)
-			if survey.add(w, selected); selected {
+			survey.add(w, selected)
+			if selected {
 				p.Forgotten++
 			}
 			return true

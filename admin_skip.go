@@ -58,7 +58,7 @@ func (c *adminCommand) setAside(ctx context.Context, dryRun bool) error {
 		})
 	}
 	if err != nil {
-		return fmt.Errorf("marshal: writing to dead-letter topic %s: %w; repair that, or use a plain skip if the message may be lost", lease.Printable(topic), err)
+		return fmt.Errorf("marshal: writing to dead-letter topic %s: %w", lease.Printable(topic), err)
 	}
 	c.notes = append(c.notes, "The message's dead letter goes to topic "+topic+".")
 	return nil

@@ -256,6 +256,9 @@ func TestSkipSetsAStuckMessageAside(t *testing.T) {
 		assert.Equal(t, 3, code)
 		assert.Contains(t, out, "nothing was skipped")
 		denial.Remove()
+		denial = g.Kfake().Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.ListOffsets}, Topic: "dead", Err: kerr.NotLeaderForPartition, Count: -1})
+		assert.Contains(t, g.fails(3, "skip -topic orders -partition 0 -offset 0 -dead-letter -timeout 1s"), "use a plain skip")
+		denial.Remove()
 		g.succeeds("skip -topic orders -partition 0 -offset 0 -dead-letter -n")
 		assert.Contains(t, g.succeeds("skip -topic orders -partition 0 -offset 2 -dead-letter"), "finished or skipped already")
 		assert.NotContains(t, g.takeHandled(), 1)
@@ -387,20 +390,64 @@ func TestTerminateWaitsForNoCallUnlessAMessageHasExpired(t *testing.T) {
 	})
 }
 
+// addTooLarge writes six stuck messages of one key. The first is too large for the dead-letter topic.
+func (g *repairGroup) addTooLarge() {
+	require.NoError(g.t, g.RecreateTopic("dead", 1, map[string]string{"max.message.bytes": "20000"}))
+	large := testutil.Message{Key: []byte("k"), Value: []byte("0 stuck"), Headers: []kmsg.Header{{Key: "noise", Value: make([]byte, 30_000)}}}
+	_, _ = rand.NewChaCha8([32]byte{}).Read(large.Headers[0].Value)
+	_, err := g.Produce("orders", 0, large)
+	require.NoError(g.t, err)
+	g.produced++
+	g.add(0, 5, "k", "stuck")
+}
+
+// joinOther adds a second worker, so that the first can be drained.
+func (g *repairGroup) joinOther() {
+	m, err := marshal.NewMarshaler("other", "orders", g.Addrs(), g.network(), marshal.WithLogger(testutil.Logger(g.t)))
+	require.NoError(g.t, err)
+	g.t.Cleanup(func() { m.Terminate() })
+	_, err = m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{ExactlyOnce: g.mode == "ExactlyOnce"})
+	require.NoError(g.t, err)
+}
+
 func TestExpiredMessageThatIsTooLargeIsTheOnlyOneLost(t *testing.T) {
-	inEachMode(t, 1, func(t *testing.T, g *repairGroup) {
-		require.NoError(t, g.RecreateTopic("dead", 1, map[string]string{"max.message.bytes": "20000"}))
-		large := testutil.Message{Key: []byte("k"), Value: []byte("0 stuck"), Headers: []kmsg.Header{{Key: "noise", Value: make([]byte, 30_000)}}}
-		_, _ = rand.NewChaCha8([32]byte{}).Read(large.Headers[0].Value)
-		_, err := g.Produce("orders", 0, large)
-		require.NoError(t, err)
-		g.produced++
-		g.add(0, 5, "k", "stuck")
+	for _, how := range []string{"stop", "drain"} {
+		t.Run(how, func(t *testing.T) {
+			inEachMode(t, 1, func(t *testing.T, g *repairGroup) {
+				g.addTooLarge()
+				g.start()
+				time.Sleep(5 * time.Second)
+				require.NoError(t, g.DeleteRecords("orders", 0, 6))
+				if how == "drain" && g.consumer != nil { // only the library's worker is called w1
+					g.joinOther()
+					g.succeeds("drain -client w1")
+				}
+				g.stop()
+				assert.Equal(t, numbers(1, 6), g.waiting())
+				assert.Contains(t, g.log(), "the message at offset 0 is lost")
+			})
+		})
+	}
+}
+
+func TestExpiredMessageThatIsTooLargeOutlastsAHandoverThatIsCalledOff(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		cluster := testutil.NewCluster(t, testutil.WithTopic("orders", 1), testutil.WithTopic("dead", 1))
+		g := &repairGroup{deadLetterGroup: &deadLetterGroup{fleet: &fleet{t, cluster}}, mode: "Run"}
+		g.addTooLarge()
+		g.add(0, 1, "", "hang") // holds up the handover
 		g.start()
 		time.Sleep(5 * time.Second)
 		require.NoError(t, g.DeleteRecords("orders", 0, 6))
-		g.stop()
+		g.joinOther()
+		g.fails(1, "drain -client w1 -timeout 1s")
+		g.succeeds("undrain -client w1")
+
+		out := g.waitForWhy("-offset 0")
+		assert.NotContains(t, out, "-offset 0 -dead-letter", "the command cannot read the message")
+		code, _ := g.paste(out, "skip .* -offset 0")
+		assert.Zero(t, code)
+		time.Sleep(5 * time.Second)
 		assert.Equal(t, numbers(1, 6), g.waiting())
-		assert.Contains(t, g.log(), "the message at offset 0 is lost")
 	})
 }

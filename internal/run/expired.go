@@ -121,11 +121,12 @@ func (r *Runner[M]) saveExpired(s *source[M], limit time.Duration, refresh bool)
 }
 
 // dropRejected gives up an entry below start that Kafka will never accept, such as one that is too large. The later
-// ones of its key would be lost with it. It reports whether there was one. It does so only if the runner is
-// stopping, because a handover can be called off, and the write may then succeed after a repair.
+// ones of its key would be lost with it. It reports whether there was one. It keeps the entry while a call holds up
+// a handover, because that can be called off, and the write may then succeed after a repair.
 func (r *Runner[M]) dropRejected(s *source[M], start int64) bool {
 	f, _ := s.outputs.input.WorstFailure(0)
-	if !r.stopping() || !f.Refused || f.Offset >= start || !kafka.Rejected(f.Err) {
+	heldUp := !r.stopping() && len(s.lane.Running()) > 0
+	if heldUp || !f.Refused || f.Offset >= start || !kafka.Rejected(f.Err) {
 		return false
 	}
 	r.dropOutputs(s, func(e *output.Entry) bool { return e.Offset == f.Offset })

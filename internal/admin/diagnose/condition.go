@@ -148,7 +148,8 @@ func (g *Group) message(c *report, age time.Duration, expired bool) Problem {
 	}
 	skip := fmt.Sprint(Command("skip", g.name, c.key), " -offset ", c.Offset)
 	// Run blocks a key only if it could not write the dead letter, and then the command could not either.
-	if g.reports.HasLetterTopic && (c.Kind != "blocked" || c.Cause == extension.CauseOutput) {
+	// Nor can the command read an expired message.
+	if g.reports.HasLetterTopic && !expired && (c.Kind != "blocked" || c.Cause == extension.CauseOutput) {
 		skip += deadLetterFlag
 	}
 	switch {

@@ -350,6 +350,22 @@ func TestExpiredMessagesBecomeDeadLettersWhenTheirPartitionIsGivenUp(t *testing.
 	})
 }
 
+// No message has failed for long, and no fetch follows the second removal.
+func TestWorkerThatKnowsOfExpiredMessagesAsksWhetherMoreHaveExpired(t *testing.T) {
+	inEachMode(t, 1, func(t *testing.T, g *repairGroup) {
+		g.start()
+		time.Sleep(5 * time.Second)
+		g.add(0, 2, "k", "stuck")
+		time.Sleep(100 * time.Millisecond)
+		require.NoError(t, g.DeleteRecords("orders", 0, 1))
+		g.add(0, 1, "k", "ok") // the response to its fetch has the start of the log
+		time.Sleep(100 * time.Millisecond)
+		require.NoError(t, g.DeleteRecords("orders", 0, 2))
+		g.stop()
+		assert.Equal(t, numbers(0, 2), g.waiting())
+	})
+}
+
 func TestFailingWriteOfExpiredMessagesHoldsAHandoverOnlyForDrainTimeout(t *testing.T) {
 	inEachMode(t, 1, func(t *testing.T, g *repairGroup) {
 		g.add(0, 3, "k", "stuck")

@@ -67,7 +67,7 @@ func (r *Runner[M]) beginSavingAll(limit time.Duration) {
 }
 
 // beginSaving starts saveExpired if s may have expired messages. What the fetcher knows of the log's start can be
-// some seconds old. That is worth a request only if a message is stuck.
+// some seconds old. That is worth a request only if a message is stuck, or some have expired already.
 func (r *Runner[M]) beginSaving(s *source[M], limit time.Duration) {
 	if r.config.DeadLetterTopic == "" || s.saving || s.ended() {
 		return
@@ -77,19 +77,17 @@ func (r *Runner[M]) beginSaving(s *source[M], limit time.Duration) {
 	if buffer := s.partition.Buffer; stuck || buffer.Position() < buffer.LogStart() {
 		s.saving = true
 		r.saving++
-		r.wg.Go(func() { r.saveExpired(s, limit, stuck) })
+		r.wg.Go(func() { r.saveExpired(s, limit) })
 	}
 }
 
 // saveExpired lets the calls of expired messages finish, until a third of savingTime has passed, and then cancels
 // them. The second half of that time is for the writes. It is called without the lock.
-func (r *Runner[M]) saveExpired(s *source[M], limit time.Duration, refresh bool) {
+func (r *Runner[M]) saveExpired(s *source[M], limit time.Duration) {
 	p, deadline, last := s.partition, r.config.Clock.Mono()+limit, min(limit, savingTime)
-	if refresh {
-		ctx, cancel := context.WithTimeout(s.ctx, last/3)
-		p.Buffer.RefreshLogStart(ctx)
-		cancel()
-	}
+	ctx, cancel := context.WithTimeout(s.ctx, last/3)
+	p.Buffer.RefreshLogStart(ctx)
+	cancel()
 	r.lockAndStopSeries()
 	defer r.unlock()
 	first, start, saved := p.Buffer.Position(), p.Buffer.LogStart(), 0

@@ -296,6 +296,9 @@ func (s *simulation) finish(ctx context.Context, c *call, msgs []*marshal.Messag
 		}
 		s.history.Printf("%v: %v fails (named: %t): %v", c, in, namesFailures, err)
 		if !namesFailures {
+			if i > 0 { // the worker cannot know which message has failed
+				in.failingSince = time.Time{}
+			}
 			s.noteDelay(ctx, c, in, err)
 			s.noteWholePostponement(ctx, c, in, err)
 			return err

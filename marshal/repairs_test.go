@@ -84,7 +84,7 @@ func (g *repairGroup) start() {
 			} else if err != nil {
 				w.WriteHeader(http.StatusInternalServerError)
 			}
-		}, "-dead-letter-topic", "dead", "-concurrency", "4", "-max-attempts", "1000")
+		}, "-id", "w1", "-dead-letter-topic", "dead", "-concurrency", "4", "-max-attempts", "1000")
 		g.stop, g.log = func() { w.stop() }, w.log
 		return
 	}
@@ -251,7 +251,7 @@ func TestSkipSetsAStuckMessageAside(t *testing.T) {
 		}
 		command := g.waitForWhy("-offset 0 -dead-letter")
 
-		denial := g.Kfake().Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "dead", Err: kerr.TopicAuthorizationFailed, Count: -1})
+		denial := g.deny(kmsg.Produce, "dead")
 		code, out := g.paste(command, "skip")
 		assert.Equal(t, 3, code)
 		assert.Contains(t, out, "nothing was skipped")
@@ -417,15 +417,6 @@ func (g *repairGroup) addTooLarge() {
 	g.add(0, 5, "k", "stuck")
 }
 
-// joinOther adds a second worker, so that the first can be drained.
-func (g *repairGroup) joinOther() {
-	m, err := marshal.NewMarshaler("other", "orders", g.Addrs(), g.network(), marshal.WithLogger(testutil.Logger(g.t)))
-	require.NoError(g.t, err)
-	g.t.Cleanup(func() { m.Terminate() })
-	_, err = m.NewConsumer([]string{"orders"}, marshal.ConsumerOptions{ExactlyOnce: g.mode == "ExactlyOnce"})
-	require.NoError(g.t, err)
-}
-
 func TestExpiredMessageThatIsTooLargeIsTheOnlyOneLost(t *testing.T) {
 	for _, how := range []string{"stop", "drain"} {
 		t.Run(how, func(t *testing.T) {
@@ -434,8 +425,8 @@ func TestExpiredMessageThatIsTooLargeIsTheOnlyOneLost(t *testing.T) {
 				g.start()
 				time.Sleep(5 * time.Second)
 				require.NoError(t, g.DeleteRecords("orders", 0, 6))
-				if how == "drain" && g.consumer != nil { // only the library's worker is called w1
-					g.joinOther()
+				if how == "drain" {
+					g.fleet.member("other")
 					g.succeeds("drain -client w1")
 				}
 				g.stop()
@@ -455,7 +446,7 @@ func TestExpiredMessageThatIsTooLargeOutlastsAHandoverThatIsCalledOff(t *testing
 		g.start()
 		time.Sleep(5 * time.Second)
 		require.NoError(t, g.DeleteRecords("orders", 0, 6))
-		g.joinOther()
+		g.fleet.member("other")
 		g.fails(1, "drain -client w1 -timeout 1s")
 		g.succeeds("undrain -client w1")
 

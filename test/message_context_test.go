@@ -20,7 +20,6 @@ import (
 // The profile marks a goroutine as leaked if nothing else refers to its channel. Waking it is then fatal. The
 // profile ignores channels on the fake clock, so this test uses the real one.
 func TestMessageContextEndsAfterTheGoroutineLeakProfile(t *testing.T) {
-	profile := pprof.Lookup("goroutineleak")
 	for name, commit := range map[string]bool{"committed": true, "uncommitted": false} {
 		t.Run(name, func(t *testing.T) {
 			b := newEnvWith(t, testutil.WithTopic("t", 1))
@@ -32,16 +31,40 @@ func TestMessageContextEndsAfterTheGoroutineLeakProfile(t *testing.T) {
 			}
 			var waiter sync.WaitGroup
 			waiter.Go(func() { <-msg.Context().Done() })
-			waiting := regexp.MustCompile(`\[chan receive.*\n.*TestMessageContextEndsAfterTheGoroutineLeakProfile\.func\d+\.\d`)
-			require.Eventually(t, func() bool {
-				var stacks bytes.Buffer
-				return pprof.Lookup("goroutine").WriteTo(&stacks, 2) == nil && waiting.Match(stacks.Bytes())
-			}, patience, 10*time.Millisecond)
-			require.NoError(t, profile.WriteTo(io.Discard, 1))
+			profileLeaksOnceWaiting(t, "TestMessageContextEndsAfterTheGoroutineLeakProfile")
 			assert.True(t, c.Terminate(true))
 			waiter.Wait()
 		})
 	}
+}
+
+func TestHandlerContextEndsAfterTheGoroutineLeakProfile(t *testing.T) {
+	for _, timeout := range []time.Duration{0, time.Hour} {
+		t.Run(timeout.String(), func(t *testing.T) {
+			b := newEnvWith(t, testutil.WithTopic("t", 1))
+			b.produceKeys(0, "a")
+			causes := make(chan error, 1)
+			w := b.runWorker("a", marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, marshal.RunOptions{Timeout: timeout},
+				func(ctx context.Context, _ *marshal.Message) error {
+					<-ctx.Done()
+					causes <- context.Cause(ctx)
+					return ctx.Err()
+				})
+			profileLeaksOnceWaiting(t, "TestHandlerContextEndsAfterTheGoroutineLeakProfile")
+			w.cancel()
+			assert.ErrorIs(t, awaitValue(t, causes, "the handler's end"), marshal.ErrClaimLost)
+		})
+	}
+}
+
+// profileLeaksOnceWaiting takes the goroutineleak profile when a function literal of a subtest waits on a channel.
+func profileLeaksOnceWaiting(t *testing.T, test string) {
+	waiting := regexp.MustCompile(`\[chan receive.*\n.*` + test + `\.func\d+\.\d`)
+	require.Eventually(t, func() bool {
+		var stacks bytes.Buffer
+		return pprof.Lookup("goroutine").WriteTo(&stacks, 2) == nil && waiting.Match(stacks.Bytes())
+	}, patience, 10*time.Millisecond)
+	require.NoError(t, pprof.Lookup("goroutineleak").WriteTo(io.Discard, 1))
 }
 
 func TestContextsAndCommitsOfAClaimEndWhenItsOnRevokedReturns(t *testing.T) {

@@ -42,6 +42,12 @@ func (c Clock) Tick() instant.Reading {
 // Round(0) strips that reading, and == compares it.
 func (c Clock) fake() bool { return c.origin == c.origin.Round(0) }
 
+// Time returns the time at which Mono reaches mono, by the wall clock as it is set now.
+func (c Clock) Time(mono time.Duration) time.Time {
+	now := time.Now()
+	return now.Add(mono - now.Sub(c.origin))
+}
+
 // Until returns the time left until mono, or 0 if it has passed.
 func (c Clock) Until(mono time.Duration) time.Duration {
 	return max(mono-c.Mono(), 0)

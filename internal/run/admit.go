@@ -178,7 +178,7 @@ func (r *Runner[M]) interrupt(cause error) {
 		for _, t := range l.Running() {
 			if t.Value.state == stateRunning {
 				r.move(stateInterrupted, t)
-				t.Value.call.ctx.cancel(cause)
+				t.Value.call.cancel(cause)
 			}
 		}
 	}

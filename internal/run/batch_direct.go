@@ -61,7 +61,7 @@ func (r *Runner[M]) startDirect(w *worker[M], s *source[M], limits batchLimits) 
 		return s.lane.Len() > 0
 	}
 	r.noteStart(noLimit, nil)
-	c.prepare(callBatch, r.batchCtx, false, check.now)
+	r.prepare(c, callBatch, false, check.now)
 	s.direct = c
 	r.active++
 	r.launch(w, c.direct.size)

@@ -103,7 +103,7 @@ func (r *Runner[M]) startGathered(w *worker[M], b *taskBatch[M], check leaseChec
 	}
 	c := &w.call
 	c.tasks = tasks // enter appends them in place
-	c.prepare(callBatch, r.batchCtx, false, check.now)
+	r.prepare(c, callBatch, false, check.now)
 	for s, run := range bySource(tasks) {
 		r.queue.StartBatch(s.lane, run...)
 		r.enter(c, run...)
@@ -153,7 +153,7 @@ func (r *Runner[M]) startSome(w *worker[M], candidates []*task[M], rest *taskBat
 		slices.SortStableFunc(candidates, func(a, b *task[M]) int { return cmp.Compare(a.Value.offset, b.Value.offset) })
 	}
 	c := &w.call
-	c.prepare(callBatch, r.batchCtx, candidates[0].Value.replayed != nil, check.now)
+	r.prepare(c, callBatch, candidates[0].Value.replayed != nil, check.now)
 	follows, refused, limit := map[*task[M]]bool{}, map[*source[M]]bool{}, r.batchLimits().size
 	for _, t := range candidates {
 		j, s := &t.Value, t.Value.source

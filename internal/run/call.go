@@ -28,10 +28,11 @@ func (k callKind) target() outage.Target {
 
 // call is one call of the application, with one or many messages. Each worker has one, which it reuses.
 //
-// A call starts in three steps: prepare, Runner.enter for the messages that Runner.admit allows, and
+// A call starts in three steps: Runner.prepare, Runner.enter for the messages that Runner.admit allows, and
 // Runner.launch. It ends with Runner.endCall and Runner.settleCall.
 type call[M any] struct {
 	ctx       *callContext // nil between calls
+	scope     *scope       // that of ctx, which later calls reuse; nil once it is cancelled
 	kind      callKind
 	tasks     []*task[M] // those of a key are in the order of the queue; nil in a direct batch
 	size      int        // messages
@@ -54,11 +55,26 @@ type call[M any] struct {
 	probeOf *taskBatch[M] // the batch whose message it tries; see Runner.startProbe
 }
 
-// prepare makes c an empty call, whose context ends with parent.
-func (c *call[M]) prepare(kind callKind, parent context.Context, replay bool, now time.Duration) {
-	c.ctx = &callContext{parent: parent, emitter: c.emitter, replay: replay}
+// prepare makes c an empty call.
+func (r *Runner[M]) prepare(c *call[M], kind callKind, replay bool, now time.Duration) {
+	if c.scope == nil {
+		c.scope = newScope(r.callCtx, r.config.Clock)
+	}
+	c.ctx = &callContext{scope: c.scope, emitter: c.emitter, replay: replay}
 	c.kind, c.tasks, c.attempt, c.skips, c.slowRetry = kind, c.tasks[:0], 1, 0, false
 	c.startedAt, c.calledAt = now, now
+}
+
+// cancel ends the context of c with a cause, unless it has ended. No series of its worker may be running.
+func (c *call[M]) cancel(cause error) {
+	if c.scope == nil {
+		return
+	}
+	if c.ctx != nil {
+		c.ctx.noteTimeout()
+	}
+	c.scope.cancel(cause)
+	c.scope = nil
 }
 
 // enter makes tasks of one source part of c. The queue must already count them as running.
@@ -123,12 +139,10 @@ func (r *Runner[M]) invoke(w *worker[M]) error {
 		}
 		c.calledAt = r.config.Clock.Mono()
 	}
-	var ctx context.Context = c.ctx
 	if r.config.Timeout > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, r.config.Timeout)
-		defer cancel()
+		c.ctx.setTimeout(c.calledAt, r.config.Timeout)
 	}
+	var ctx context.Context = c.ctx
 	if c.attempt > 1 {
 		ctx = WithAttempt(ctx, c.attempt)
 	}

@@ -2,29 +2,54 @@ package run
 
 import (
 	"context"
+	"math"
 	"sync/atomic"
 	"time"
+
+	"github.com/kafka-marshal/marshal/internal/clock"
 )
 
-// callContext is the context of one call. It behaves like a context from context.WithCancelCause that
+// scope is the parent of the contexts of one worker's calls. Cancelling it ends the running call, and the worker
+// then makes a new one.
+//
+// No standard context has both a deadline and a cause for its cancellation. With the cause here, a call needs
+// only one.
+type scope struct {
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	clock  clock.Clock
+}
+
+func newScope(parent context.Context, clock clock.Clock) *scope {
+	ctx, cancel := context.WithCancelCause(parent)
+	return &scope{ctx: ctx, cancel: cancel, clock: clock}
+}
+
+// callContext is the context of one call. It behaves like a context from context.WithTimeout that
 // is cancelled when the call returns. Creating such a context costs more than the rest of a delivery,
 // so that is put off until it is needed.
 type callContext struct {
-	parent  context.Context
-	state   atomic.Pointer[cancellable] // nil, returned, or the real context
-	emitter *emitter
-	emits   atomic.Bool // Emit was called, so the worker must collect from the emitter
-	replay  bool        // see IsReplay
+	scope    *scope
+	deadline atomic.Int64                // Mono, or 0 for none; set just before the call
+	state    atomic.Pointer[cancellable] // nil, returned, or the real context
+	emitter  *emitter
+	emits    atomic.Bool // Emit was called, so the worker must collect from the emitter
+	replay   bool        // see IsReplay
 }
 
 type cancellable struct {
 	ctx      context.Context
-	cancel   context.CancelCauseFunc
+	cancel   context.CancelFunc
 	returned atomic.Bool
 }
 
-// returned is the state of a call that has returned without needing a real context.
+// returned is the state of a call that has returned before its context ended, without needing a real context.
 var returned = new(cancellable)
+
+// setTimeout sets the deadline of a call that is made at now.
+func (c *callContext) setTimeout(now, timeout time.Duration) {
+	c.deadline.Store(int64(now + min(timeout, math.MaxInt64-now)))
+}
 
 // real returns the real context, and creates it on first use.
 func (c *callContext) real() *cancellable {
@@ -33,28 +58,41 @@ func (c *callContext) real() *cancellable {
 		if old != nil && old != returned {
 			return old
 		}
-		made := new(cancellable)
-		made.ctx, made.cancel = context.WithCancelCause(c.parent)
-		if old == returned {
+		made, parent := new(cancellable), c.scope.ctx
+		if old == returned { // neither the deadline nor the scope counts any longer
+			var cancel context.CancelFunc
+			parent, cancel = context.WithCancel(context.WithoutCancel(parent))
+			cancel()
 			made.returned.Store(true)
-			made.cancel(nil)
+		}
+		if deadline := time.Duration(c.deadline.Load()); deadline != 0 {
+			made.ctx, made.cancel = context.WithDeadline(parent, c.scope.clock.Time(deadline))
+		} else {
+			made.ctx, made.cancel = context.WithCancel(parent)
 		}
 		if c.state.CompareAndSwap(old, made) {
 			return made
 		}
-		made.cancel(nil)
+		made.cancel()
 	}
 }
 
-// cancel ends the context while the call is running.
-func (c *callContext) cancel(cause error) { c.real().cancel(cause) }
+// noteTimeout creates the real context if the deadline has passed, so that nothing later can become its cause.
+func (c *callContext) noteTimeout() {
+	if deadline := time.Duration(c.deadline.Load()); deadline != 0 && c.state.Load() == nil && c.scope.clock.Mono() >= deadline {
+		c.real()
+	}
+}
 
 // end ends the context because the call has returned.
 func (c *callContext) end() {
-	if !c.state.CompareAndSwap(nil, returned) {
-		c.real().returned.Store(true)
-		c.cancel(nil)
+	c.noteTimeout()
+	if c.state.Load() == nil && c.scope.ctx.Err() == nil && c.state.CompareAndSwap(nil, returned) {
+		return
 	}
+	made := c.real()
+	made.returned.Store(true)
+	made.cancel()
 }
 
 func (c *callContext) hasReturned() bool {
@@ -62,12 +100,18 @@ func (c *callContext) hasReturned() bool {
 	return state == returned || state != nil && state.returned.Load()
 }
 
-func (c *callContext) Deadline() (time.Time, bool) { return c.parent.Deadline() }
+func (c *callContext) Deadline() (time.Time, bool) {
+	if c.deadline.Load() == 0 {
+		return time.Time{}, false
+	}
+	return c.real().ctx.Deadline()
+}
 
 func (c *callContext) Done() <-chan struct{} { return c.real().ctx.Done() }
 
+// Err leaves a deadline to the real context, because a loop may call it far too often to read the clock each time.
 func (c *callContext) Err() error {
-	if c.state.Load() == nil && c.parent.Err() == nil {
+	if c.state.Load() == nil && c.deadline.Load() == 0 && c.scope.ctx.Err() == nil {
 		return nil
 	}
 	return c.real().ctx.Err()
@@ -77,7 +121,7 @@ func (c *callContext) Value(key any) any {
 	if key == (replayKey{}) {
 		return c.replay
 	}
-	v := c.parent.Value(key)
+	v := c.scope.ctx.Value(key)
 	if _, ok := v.(context.Context); ok { // package context finds the nearest cancellable context in this way
 		return c.real().ctx.Value(key)
 	}

@@ -144,7 +144,7 @@ func (r *Runner[M]) hasBusyBelow(s *source[M], start int64, cancel bool) (busy b
 		if j := &t.Value; j.isBelow(s, start) {
 			if busy = true; cancel && j.state == stateRunning {
 				r.move(stateInterrupted, t)
-				j.call.ctx.cancel(sentinel.ErrDrainTimeout)
+				j.call.cancel(sentinel.ErrDrainTimeout)
 			}
 		}
 	}

@@ -1,7 +1,6 @@
 package run
 
 import (
-	"context"
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
@@ -38,12 +37,12 @@ func newWorker[M any]() *worker[M] {
 
 // newContext returns the context for a quick call. Allocating several at once is much cheaper, and one that
 // the application keeps holds on to only a few others.
-func (w *worker[M]) newContext(parent context.Context) *callContext {
+func (w *worker[M]) newContext() *callContext {
 	if len(w.contexts) == 0 {
 		w.contexts = make([]callContext, 12)
 	}
 	c := &w.contexts[0]
-	w.contexts, c.parent, c.emitter = w.contexts[1:], parent, w.call.emitter
+	w.contexts, c.scope, c.emitter = w.contexts[1:], w.call.scope, w.call.emitter
 	return c
 }
 

@@ -114,7 +114,7 @@ func (r *Runner[M]) continueSeries(w *worker[M], check leaseCheck) bool {
 	j := &c.tasks[0].Value
 	s.pop(j)
 	series.key = r.orderKey(j.record.Key)
-	c.ctx = w.newContext(s.ctx)
+	c.ctx = w.newContext()
 	c.startedAt, c.calledAt, j.calls = check.now, check.now, 1
 	return true
 }

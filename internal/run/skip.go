@@ -63,7 +63,7 @@ func (r *Runner[M]) skipActive(t *task[M]) {
 	r.move(stateSkipped, t)
 	c.skips++
 	ctx, limit := c.ctx, max(r.config.DrainTimeout, abandonAfter)
-	ctx.cancel(sentinel.ErrSkipped)
+	c.cancel(sentinel.ErrSkipped)
 	time.AfterFunc(limit, func() {
 		r.lockAndStopSeries()
 		defer r.unlock()

@@ -97,9 +97,9 @@ func (r *Runner[M]) Drop(p *Partition[M]) {
 	if r.batches != nil {
 		r.expand(s)
 		r.batches.withdraw(s)
-		s.cancelCalls()
 		r.dropRetries(s)
 	}
+	s.cancelCalls()
 	l.Value = nil
 	r.unwatchCrashes(p)
 	r.dropOutputs(s, func(*output.Entry) bool { return true })
@@ -115,13 +115,11 @@ func (r *Runner[M]) Drop(p *Partition[M]) {
 	}
 }
 
-// cancelCalls cancels the batches that have messages of s, which has ended.
+// cancelCalls cancels the calls that have messages of s, which has ended.
 func (s *source[M]) cancelCalls() {
-	var last *call[M]
 	for _, t := range s.lane.Running() {
-		if c := t.Value.call; c != nil && c != last {
-			c.ctx.cancel(context.Cause(s.ctx))
-			last = c
+		if c := t.Value.call; c != nil {
+			c.cancel(context.Cause(s.ctx))
 		}
 	}
 }

@@ -42,9 +42,10 @@ func (r *Runner[M]) next(w *worker[M], err error) bool {
 	if !r.exchange(w, res, check, fresh) {
 		return false
 	}
-	if timesClosely {
+	if timesClosely || r.config.Timeout > 0 {
 		// Waiting for the lock and waking other workers can take longer than a call. If that counted, quick calls
 		// would look slow for as long as many workers share them, and so would never get fewer workers.
+		// That wait must not shorten the timeout either.
 		c.calledAt = r.config.Clock.Mono()
 	}
 	return true
@@ -90,6 +91,7 @@ func (r *Runner[M]) await(w *worker[M], check leaseCheck, fresh bool) bool {
 		case r.stopping() && len(r.letters.due) == 0, p.hasSurplus():
 			p.workers--
 			p.stepDown(w)
+			w.call.cancel(nil) // or callCtx would keep its scope
 			return false
 		case !p.mayWork(w):
 			r.park(w)
@@ -172,7 +174,7 @@ func (r *Runner[M]) startOne(w *worker[M], t *task[M], check leaseCheck) {
 
 // launchOne gives w a call for one task that has been admitted.
 func (r *Runner[M]) launchOne(w *worker[M], kind callKind, t *task[M], check leaseCheck) {
-	w.call.prepare(kind, t.Value.source.ctx, t.Value.replayed != nil, check.now)
+	r.prepare(&w.call, kind, t.Value.replayed != nil, check.now)
 	if t.Value.isSlowRetry() {
 		w.call.slowRetry = true
 		r.slow.Started(t)

@@ -4,6 +4,7 @@ import (
 	"container/heap"
 	"context"
 	"iter"
+	"slices"
 	"sync"
 	"time"
 
@@ -181,9 +182,13 @@ func (q *batcher[M]) messages(c *call[M]) []*M {
 		return c.direct.messages(c.size)
 	}
 	c.backup = q.newBackup()
-	messages := make([]*M, c.size)
+	messages, bytes := make([]*M, c.size), 0
 	for i, t := range c.tasks {
 		messages[i] = t.Value.message
+		bytes += payload(t.Value.record)
+	}
+	c.backup.bytes = slices.Grow(c.backup.bytes, bytes) // growing in steps would copy large values several times
+	for _, t := range c.tasks {
 		c.backup.add(t.Value.record)
 	}
 	c.backup.trim()

@@ -3,6 +3,7 @@ package run
 import (
 	"context"
 	"fmt"
+	"runtime"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -87,4 +88,17 @@ func TestBatchSizeLimitMayRiseWhileTheBatchIsFilling(t *testing.T) {
 		h.finish(entries...)
 		h.requireFinished()
 	})
+}
+
+func TestBackupOfABatchCopiesLargeValuesOnce(t *testing.T) {
+	const messages, size = 100, 10_000
+	c := &call[message]{size: messages}
+	for range messages {
+		c.tasks = append(c.tasks, &task[message]{Value: job[message]{record: &record{Value: make([]byte, size)}}})
+	}
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	new(batcher[message]).messages(c)
+	runtime.ReadMemStats(&after)
+	assert.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(3*messages*size)) // the race detector doubles it
 }

@@ -82,16 +82,19 @@ func Trace(consumer *marshal.Consumer, next marshal.Handler, options ...Option) 
 	}
 	c := newConfig(options)
 	tracer := c.provider.Tracer(scope, trace.WithSchemaURL(semconv.SchemaURL))
-	common := trace.WithAttributes(consumerAttributes(consumer)...)
+	common, kind := consumerAttributes(consumer), trace.WithSpanKind(trace.SpanKindConsumer)
 	return func(ctx context.Context, m *marshal.Message) (err error) {
+		// Each option, and each copy of ctx, costs allocations even if the span is not sampled.
+		start := append(make([]trace.SpanStartOption, 0, 3), kind, trace.WithAttributes(withMessageAttributes(ctx, common, m)...))
 		ambient := trace.LinkFromContext(ctx)
-		ctx = c.propagator.Extract(trace.ContextWithSpanContext(ctx, trace.SpanContext{}), headers{m})
-		links := slices.DeleteFunc([]trace.Link{trace.LinkFromContext(ctx), ambient}, func(l trace.Link) bool {
-			return !l.SpanContext.IsValid()
-		})
-		ctx, span := tracer.Start(ctx, "process "+m.Topic, trace.WithSpanKind(trace.SpanKindConsumer),
-			trace.WithLinks(links...), common, trace.WithAttributes(messageAttributes(ctx, m)...))
-
+		if !ambient.SpanContext.Equal(trace.SpanContext{}) {
+			ctx = trace.ContextWithSpanContext(ctx, trace.SpanContext{})
+		}
+		ctx = c.propagator.Extract(ctx, headers{m})
+		if links := validLinks(trace.LinkFromContext(ctx), ambient); len(links) > 0 {
+			start = append(start, trace.WithLinks(links...))
+		}
+		ctx, span := tracer.Start(ctx, "process "+m.Topic, start...)
 		returned := false
 		defer func() { endSpan(span, returned) }()
 		if err = next(ctx, m); err != nil && span.IsRecording() {
@@ -100,6 +103,15 @@ func Trace(consumer *marshal.Consumer, next marshal.Handler, options ...Option) 
 		returned = true
 		return err
 	}
+}
+
+func validLinks(all ...trace.Link) (valid []trace.Link) {
+	for _, l := range all {
+		if l.SpanContext.IsValid() {
+			valid = append(valid, l)
+		}
+	}
+	return valid
 }
 
 // endSpan ends the span of a call. If End itself were deferred, the SDK would record a panic's value.
@@ -151,15 +163,16 @@ func consumerAttributes(consumer *marshal.Consumer) []attribute.KeyValue {
 	return slices.Clip(all)
 }
 
-func messageAttributes(ctx context.Context, m *marshal.Message) []attribute.KeyValue {
+// withMessageAttributes returns a copy of common with the attributes of m.
+func withMessageAttributes(ctx context.Context, common []attribute.KeyValue, m *marshal.Message) []attribute.KeyValue {
 	body := semconv.MessagingMessageBodySize(len(m.Value))
 	if m.Value == nil {
 		body = semconv.MessagingKafkaMessageTombstone(true)
 	}
-	return []attribute.KeyValue{
+	return slices.Concat(common, []attribute.KeyValue{
 		semconv.MessagingDestinationName(m.Topic), semconv.MessagingDestinationPartitionID(strconv.Itoa(int(m.Partition))),
 		semconv.MessagingKafkaOffsetKey.Int64(m.Offset), body, attemptKey.Int(marshal.Attempt(ctx)),
-	}
+	})
 }
 
 // headers is a read-only propagation.TextMapCarrier.

@@ -121,3 +121,14 @@ func TestErrorTextIsRecordedOnlyOnRequest(t *testing.T) {
 	assert.Contains(t, spans[0].Attributes(), attribute.String("error.type", "*strconv.NumError"))
 	assert.Equal(t, "\uFFFD: "+cause.Error(), spans[1].Status().Description)
 }
+
+func TestUnsampledCallAllocatesLittleMoreThanItsSpan(t *testing.T) {
+	provider := sdk.NewTracerProvider(sdk.WithSampler(sdk.NeverSample()))
+	tracer, m := provider.Tracer("test"), tombstone("")
+	bare := testing.AllocsPerRun(100, func() {
+		_, span := tracer.Start(t.Context(), "process "+m.Topic, trace.WithAttributes(attemptKey.Int(1)))
+		span.End()
+	})
+	handler := Trace(nil, func(context.Context, *marshal.Message) error { return nil }, WithTracerProvider(provider))
+	assert.LessOrEqual(t, testing.AllocsPerRun(100, func() { _ = handler(t.Context(), m) }), bare+2)
+}

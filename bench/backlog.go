@@ -51,13 +51,11 @@ func allBacklogs() []content {
 		{Name: "distant_50k", Backlog: distant, Spread: 100, Records: 50, N: 200_000, Modes: both[:2], optional: true},
 		{Name: "distant_500k", Backlog: distant, Spread: 400, Records: 500, N: 200_000, Modes: both[:2], optional: true},
 	}
-	if hasEmit {
-		copied := func(name string, modes ...string) content {
-			return content{Name: name, Backlog: distant, Spread: outputPartitions, Inputs: outputPartitions, HashedKeys: true,
-				Records: 500, N: 200_000, Modes: modes, optional: true}
-		}
-		cs = append(cs, copied("distant_once", "marshal-once", "franz-transact"), copied("distant_emit", "marshal-emit", "franz-emit"))
+	copied := func(name string, modes ...string) content {
+		return content{Name: name, Backlog: distant, Spread: outputPartitions, Inputs: outputPartitions, HashedKeys: true,
+			Records: 500, N: 200_000, Modes: modes, optional: true}
 	}
+	cs = append(cs, copied("distant_once", "marshal-once", "franz-transact"), copied("distant_emit", "marshal-emit", "franz-emit"))
 	for i := range cs {
 		c := &cs[i]
 		c.Size, c.Keys = 980, 12_000

@@ -124,7 +124,7 @@ func bars() []bar {
 	for _, topic := range []string{"1k", "1k_lz4", "1k_zstd", "1k_snappy", "1k_gzip"} {
 		bs = append(bs, cpu("batches_"+topic, 1.1, topic, "marshal-batches", peers...))
 	}
-	bs = slices.Concat(bs, runBars(), batchBars(), onceBars(), forwardBars(), liveBars(), callBars(), backlogBars())
+	bs = slices.Concat(bs, workerBars(), runBars(), batchBars(), onceBars(), forwardBars(), liveBars(), callBars(), backlogBars())
 	toRelease := func(name, benchmark string) bar {
 		return bar{name: name + "_to_release", unit: "ratio", limit: maxSlowdown, value: func(m measured) float64 { return m.toRelease(benchmark) }}
 	}

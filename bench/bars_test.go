@@ -2,6 +2,7 @@ package main
 
 import (
 	"math"
+	"slices"
 	"strings"
 	"testing"
 
@@ -120,7 +121,7 @@ func TestBenchmarkReportListsAndCountsMetAndMissedTargets(t *testing.T) {
 		"bar rss_above_max 26 MiB limit<=48 met",
 		"bar commit_1_to_release 1.111 ratio limit<=1.150 met",
 		"bar commit_allocs 1 per_commit limit<=0 missed",
-	}, "\n")+"\nbars: 11 met, 3 missed, 0 not judged, 77 not measured\n", text)
+	}, "\n")+"\nbars: 11 met, 3 missed, 0 not judged, 80 not measured\n", text)
 	assert.Equal(t, 3, missed)
 }
 
@@ -144,8 +145,17 @@ func TestTopicsFlagSelectsWorkloads(t *testing.T) {
 	*topics, *quick = "1k,run,micro", true
 	require.NoError(t, checkSelection())
 	assert.Len(t, contents(), 1, "a quick run includes 1k if it is named")
-	assert.Len(t, keyedContents(), 4)
+	assert.Len(t, keyedContents(), 7)
 	assert.Empty(t, liveContents())
+	*topics = ""
+	assert.False(t, slices.ContainsFunc(keyedContents(), content.comparesOptions), "the options run only if they are named")
+	*topics = optionsSection
+	require.NotEmpty(t, keyedContents())
+	for _, c := range keyedContents() {
+		for _, mode := range c.Modes {
+			assert.Contains(t, modes, mode)
+		}
+	}
 	*topics = "run,tail_5000"
 	assert.ErrorContains(t, checkSelection(), "tail_5000")
 }

@@ -16,9 +16,6 @@ const (
 
 // batchContents returns the topics on which Consumer.RunBatch is compared with franz-go.
 func batchContents() []content {
-	if !hasRunBatch {
-		return nil
-	}
 	return []content{
 		{Name: "batch_noop", Size: 100, Codec: "none", Keys: 10_000, N: 2_000_000, Modes: []string{"marshal-run-batch", "franz-group"}},
 		{Name: "batch_20ms", Size: 100, Codec: "none", Keys: 10_000, N: 400_000, Delay: 20 * time.Millisecond, Modes: []string{"marshal-run-batch", "franz-writers"}},

@@ -33,7 +33,7 @@ func compare(ctx context.Context) (all []readings, err error) {
 	}
 	for _, c := range append(contents(), keyedContents()...) {
 		n := *rounds
-		if c.keyed() && (!c.emits() || c.Delay > 0) {
+		if c.keyed() && !c.allRounds && (!c.emits() || c.Delay > 0) {
 			n = min(n, keyedRounds)
 		}
 		if c.forwards() && len(c.Modes) == 1 { // only its memory is compared, which hardly varies
@@ -122,8 +122,8 @@ func checkAllRead(r result, c content) error {
 // when its process ends. Marshal's group modes must. Most peers may leave their last messages
 // uncommitted: franz-go's group commits only the earlier polls.
 func checkCommitted(ctx context.Context, r result, c content) error {
-	commitsAll := slices.Contains(ours, r.Mode) || slices.Contains([]string{"marshal-run", "marshal-run-batch", "franz-pool"}, r.Mode) ||
-		c.emits() || c.Backlog != "" && strings.HasPrefix(r.Mode, "marshal-")
+	commitsAll := slices.Contains(ours, r.Mode) || slices.Contains([]string{workerMode, "marshal-run", "marshal-run-batch", "franz-pool"}, r.Mode) ||
+		c.comparesOptions() && r.Mode != workerPeerMode || c.emits() || c.Backlog != "" && strings.HasPrefix(r.Mode, "marshal-")
 	if !commitsAll {
 		return nil
 	}
@@ -146,6 +146,9 @@ func runMode(ctx context.Context, mode string, c content, more ...string) (resul
 	}
 	args := append([]string{"-brokers", *brokers, "-topic", c.topic(), "-n", fmt.Sprint(c.N), "-mode", mode,
 		"-keys", fmt.Sprint(c.Keys), "-delay", c.Delay.String(), "-steps", fmt.Sprint(stepsFor(c.Compute))}, more...)
+	if c.UsesContext {
+		args = append(args, "-done")
+	}
 	if c.live() {
 		workload, err := json.Marshal(c)
 		if err != nil {

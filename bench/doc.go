@@ -16,14 +16,15 @@
 //     takes 10 to 15 minutes.
 //   - EMBEDDED=1 uses the embedded broker and half the messages, and leaves out the _secure workloads.
 //   - TOPICS=100b,tail_5k runs only the named topics and workloads of docs/contributing/benchmarks.md. The names
-//     live, run (concurrent handlers), once, forward, lagging, distant and micro (needs no Kafka) each select a section.
+//     live, run (concurrent handlers), once, forward, lagging, distant, micro (needs no Kafka) and options each
+//     select a section. The last one runs only if it is named.
 //   - BROKERS=3 starts three brokers, and leaves out the _secure workloads. With MARKDOWN, it regenerates only the
 //     tables for three brokers: those of the lagging workloads, distant_once and distant_emit.
 //   - CONTROL=idle runs only the rebalancing parts that match this regular expression: join, handover,
 //     kill9, cold and idle.
 //   - ROUNDS=7 is the number of times that each client reads each topic.
-//   - COMMIT=291f842 measures the library of that commit, with the working tree's workloads and
-//     thresholds.
+//   - COMMIT=b0d0893 measures the library of that commit, with the working tree's workloads and
+//     thresholds. They need 4e61078 or later.
 //   - BESIDE=b0d0893 also runs the library of that commit in each round of the workloads in overhead.go, and
 //     prints the ratios of both to the workload's peer and to each other.
 //   - RESULTS=file accumulates partial runs in a file. Use a separate file for each commit.
@@ -33,7 +34,7 @@
 //
 // # Thresholds
 //
-// bars.go, live_report.go, calls.go and backlog.go set the thresholds, which the code and the output call bars.
+// bars.go, worker.go, live_report.go, calls.go and backlog.go set the thresholds, which the code and the output call bars.
 // Most are ratios to another program in the same run: a peer (another client library), the floor (the
 // work that no client can avoid), or Marshal's last release, which is built for the run. So they do not
 // depend on the speed of the machine.

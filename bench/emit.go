@@ -1,5 +1,3 @@
-//go:build !noemit
-
 package main
 
 import (
@@ -10,8 +8,6 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 )
-
-const hasEmit = true
 
 func marshalOnce(ctx context.Context, s *keyedSink) error {
 	return marshalCopy(ctx, s, marshal.ConsumerOptions{ExactlyOnce: true})

@@ -18,7 +18,7 @@ var (
 	quick     = flag.Bool("quick", false, "fewer topics, half of the messages, and no verdict on p99 latencies")
 	embedded  = flag.Bool("embedded", false, "the brokers are those of -serve: fewer messages")
 	rounds    = flag.Int("rounds", 7, "how often each mode reads each of its topics")
-	topics    = flag.String("topics", "", "only these, with commas; run selects all topics for Run and RunBatch, once those for ExactlyOnce, forward those for marshal forward, live all live workloads, lagging and distant those backlogs, micro the library's benchmarks")
+	topics    = flag.String("topics", "", "only these, with commas; run selects all topics for Run and RunBatch, once those for ExactlyOnce, forward those for marshal forward, live all live workloads, lagging and distant those backlogs, options the cost of each option, micro the library's benchmarks")
 	library   = flag.String("library", "", "the test binary of the library's root package; empty: without its benchmarks")
 	released  = flag.String("released", "", "with -library: the same of the last release")
 	beside    = flag.String("beside", "", "this program, built with another commit of the library, which then runs the workloads of overhead.go too")
@@ -44,6 +44,8 @@ var (
 	live     = flag.String("live", "", "with -mode: the live workload, as JSON")
 	link     = flag.String("link", "", "with -mode: the addresses of the relays that delay a secure or distant workload, in the order of -brokers")
 	cpuFile  = flag.String("cpuprofile", "", "with -mode: write a CPU profile there")
+
+	usesContext = flag.Bool("done", false, "with -mode: the handler calls Done on its context")
 
 	handshake = flag.Duration("handshake", 0, "with -link: the time that a distant workload takes to open a connection")
 
@@ -118,9 +120,9 @@ func measure(ctx context.Context) (err error) {
 	}
 	verdict, missed := verdicts(m, *quick)
 	plain := slices.DeleteFunc(slices.Clone(m.Topics), func(rs readings) bool { return rs.keyed() || rs.live() })
-	fmt.Printf("\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s", tables(plain), runTable(m.Topics), batchTable(m.Topics), onceTable(m.Topics),
+	fmt.Printf("\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s\n%s", tables(plain), workerTable(m.Topics), runTable(m.Topics), batchTable(m.Topics), onceTable(m.Topics),
 		emitTable(m.Topics), forwardTable(m.Topics), liveTable(m.Topics), backlogTable(m.Topics, lagging), backlogTable(m.Topics, distant),
-		copiedTable(m.Topics), verdict)
+		copiedTable(m.Topics), optionsTable(m.Topics), verdict)
 	fmt.Printf("\n%s\n", overheadTable(m.Topics, true))
 	fmt.Printf("took %v\n", time.Since(begun).Round(time.Second))
 	if *markdown != "" {
@@ -140,7 +142,8 @@ func publish(m measured, plain []readings) error {
 		"machine": machine(), "tables": summary(plain), "run": runTable(m.Topics), "live": liveTable(m.Topics),
 		"batch": batchTable(m.Topics), "once": onceTable(m.Topics), "emit": emitTable(m.Topics), "micro": microTable(m),
 		"forward": forwardTable(m.Topics), lagging: backlogTable(m.Topics, lagging), distant: backlogTable(m.Topics, distant),
-		"overhead": overheadTable(m.Topics, false), "copied": copiedTable(m.Topics),
+		"overhead": overheadTable(m.Topics, false), "copied": copiedTable(m.Topics), "worker": workerTable(m.Topics),
+		optionsSection: optionsTable(m.Topics),
 	}
 	several := len(addresses()) > 1 && !*embedded
 	if several { // the page's other figures are for one broker

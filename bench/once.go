@@ -22,9 +22,6 @@ const (
 
 // onceContents returns the topics that are copied to another, one output for each message.
 func onceContents() []content {
-	if !hasEmit {
-		return nil
-	}
 	cs := []content{
 		{Name: "once_10ms", Inputs: 4, N: 32_000, Delay: 10 * time.Millisecond, Modes: []string{"marshal-once", "marshal-emit"}},
 		{Name: "once_noop", Inputs: 4, N: copiedMessages, Modes: []string{"marshal-once", "franz-transact"}},

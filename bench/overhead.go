@@ -13,13 +13,15 @@ type pairing struct {
 }
 
 var (
-	runPairing  = pairing{"marshal-run", "franz-pool", handlerRate}
-	callPairing = pairing{"marshal-run", untrackedMode, handlerRate}
-	oncePairing = pairing{"marshal-once", "franz-transact", rate}
+	workerPairing = pairing{workerMode, workerPeerMode, handlerRate}
+	runPairing    = pairing{"marshal-run", "franz-pool", handlerRate}
+	callPairing   = pairing{"marshal-run", untrackedMode, handlerRate}
+	oncePairing   = pairing{"marshal-once", "franz-transact", rate}
 )
 
 // overheadWorkloads are those that depend most on what the library itself spends on a message.
 var overheadWorkloads = map[string]pairing{
+	"worker_noop": workerPairing, "worker_done": workerPairing, "worker_10ms": workerPairing,
 	"run_noop": runPairing, "run_noop_zipf": runPairing, "run_noop_100k": runPairing,
 	"run_2us": runPairing, "run_20us": runPairing, "run_10ms": runPairing,
 	"calls_250": callPairing, "calls_1000": callPairing, "calls_5000": callPairing, "calls_20000": callPairing,
@@ -28,8 +30,10 @@ var overheadWorkloads = map[string]pairing{
 	"1k":           {"marshal-batches", "franz-group", rate},
 }
 
-// outputWorkloads are also run by the program that -beside names, but are not in the published table.
-var outputWorkloads = map[string]pairing{
+// besideWorkloads are also run by the program that -beside names, but are not in the published table.
+var besideWorkloads = map[string]pairing{
+	"batch_noop":   {"marshal-run-batch", "franz-group", handlerRate},
+	"batch_20ms":   {"marshal-run-batch", "franz-writers", handlerRate},
 	"once_10ms":    {"marshal-emit", "marshal-once", handlerRate},
 	"emit_zstd":    {"marshal-zstd", "franz-zstd", rate},
 	"distant_once": {"marshal-once", "franz-transact", dataRate},
@@ -38,7 +42,7 @@ var outputWorkloads = map[string]pairing{
 
 // pairing returns the workload's pairing, and reports whether it has one.
 func (c content) pairing() (pairing, bool) {
-	if p, ok := outputWorkloads[c.Name]; ok {
+	if p, ok := besideWorkloads[c.Name]; ok {
 		return p, true
 	}
 	p, ok := overheadWorkloads[c.Name]
@@ -59,7 +63,7 @@ func (c content) modesOfRound(round int) []string {
 }
 
 // overheadTable has the ratios to franz-go of each overhead workload. It is empty if none was measured.
-// withBeside adds the output workloads, the other commit's ratios, and the ratios to that commit.
+// withBeside adds besideWorkloads, the other commit's ratios, and the ratios to that commit.
 func overheadTable(all []readings, withBeside bool) string {
 	var rows strings.Builder
 	for _, rs := range all {

@@ -42,7 +42,7 @@ func profileAll(ctx context.Context) error {
 func profileTopic(ctx context.Context, c content) (string, error) {
 	head, line, rows := "|", "|", make([]string, costs)
 	for _, mode := range c.Modes {
-		if !slices.Contains(ours, mode) && !slices.Contains([]string{nearest, "marshal-run", "marshal-run-batch", "franz-pool", "floor"}, mode) && !c.emits() {
+		if !slices.Contains(ours, mode) && !c.comparesOptions() && !slices.Contains([]string{nearest, workerMode, workerPeerMode, "marshal-run", "marshal-run-batch", "franz-pool", "floor"}, mode) && !c.emits() {
 			continue
 		}
 		pprof := []string{"tool", "pprof", "-top", fmt.Sprintf("-nodecount=%d", costs)}

@@ -26,6 +26,7 @@ var modes = map[string]reader{
 	"marshal-batches": marshalBatches, "marshal-fetch": marshalFetch, "marshal-messages": marshalMessages, "marshal-channel": marshalChannel,
 	"franz-group": franzGroup, "franz-group-mark": franzGroupMark, "sarama-group": saramaGroup, "kafkago-reader": kafkagoReader,
 	"marshal-reader": eachPartition(marshalReader), "kafkago-partition": eachPartition(kafkagoPartition),
+	workerMode: keyed(marshalWorker), workerPeerMode: keyed(franzTimeout),
 	"marshal-run": keyed(marshalRun), "franz-pool": keyed(franzPool), "no-kafka": keyed(noKafka),
 	"marshal-run-batch": keyed(marshalRunBatch), "franz-writers": keyed(franzWriters),
 	"marshal-once": emitting(marshalOnce), "marshal-emit": emitting(marshalEmit), "franz-transact": emitting(franzTransact),

@@ -24,6 +24,8 @@ type writer struct {
 	next   int64 // the number of the next record
 	value  []byte
 
+	headers []byte // the same for each record, with their count
+
 	partition int32
 	zipf      *rand.Zipf
 	keys      [][]byte // this partition's, with HashedKeys
@@ -31,6 +33,12 @@ type writer struct {
 
 func newWriter(c content, partition int32) *writer {
 	w := &writer{content: c, partition: partition, random: rand.New(rand.NewPCG(1, uint64(partition))), left: c.N / int64(c.partitions())}
+	w.headers = binary.AppendVarint(nil, int64(c.Headers))
+	for i := range c.Headers {
+		for _, field := range []string{fmt.Sprint("header-", i), "0123456789abcdef"} {
+			w.headers = append(binary.AppendVarint(w.headers, int64(len(field))), field...)
+		}
+	}
 	if c.Zipf {
 		w.zipf = rand.NewZipf(w.random, 1.1, 1, uint64(c.Keys/int(c.partitions())-1))
 	}
@@ -64,7 +72,7 @@ var words = []string{"alpha", "bravo", "charlie", "delta", "echo", "foxtrot", "g
 // batch appends the records of the next batch, and also returns their number.
 func (w *writer) batch(dst []byte) ([]byte, int32) {
 	var n int32
-	for w.left > 0 && (w.content.Records == 0 || int(n) < w.content.Records) && len(dst)+w.Size+keyBytes+32 <= batchBytes {
+	for w.left > 0 && (w.content.Records == 0 || int(n) < w.content.Records) && len(dst)+w.Size+keyBytes+len(w.headers)+31 <= batchBytes {
 		dst = w.record(dst, n)
 		n++
 		w.left--
@@ -93,7 +101,7 @@ func (w *writer) record(dst []byte, delta int32) []byte {
 	h = binary.AppendVarint(h, keyBytes)
 	var valueLength [binary.MaxVarintLen64]byte
 	l := binary.AppendVarint(valueLength[:0], int64(w.Size))
-	dst = binary.AppendVarint(dst, int64(len(h)+keyBytes+len(l)+w.Size+1))
+	dst = binary.AppendVarint(dst, int64(len(h)+keyBytes+len(l)+w.Size+len(w.headers)))
 	dst = append(append(append(append(dst, h...), key...), l...), v...)
-	return append(dst, 0) // no headers
+	return append(dst, w.headers...)
 }

@@ -12,7 +12,7 @@ import (
 )
 
 func TestGeneratedBatchesHaveTheRequestedSizeAndRecords(t *testing.T) {
-	for _, c := range []content{{Size: 100, N: 400_000}, {Size: 1024, N: 16_000}, {Size: 100, N: 4_000, Records: 100}} {
+	for _, c := range []content{{Size: 100, N: 400_000}, {Size: 1024, N: 16_000, Headers: 10}, {Size: 100, N: 4_000, Records: 100}} {
 		w := newWriter(c, 3)
 		var records int64
 		for w.left > 0 {
@@ -32,7 +32,7 @@ func TestGeneratedBatchesHaveTheRequestedSizeAndRecords(t *testing.T) {
 				require.Equal(t, i, r.OffsetDelta)
 				require.Len(t, r.Value, c.Size)
 				require.Len(t, r.Key, keyBytes)
-				require.Empty(t, r.Headers)
+				require.Len(t, r.Headers, c.Headers)
 			}
 			require.Empty(t, batch)
 		}

@@ -1,5 +1,3 @@
-//go:build !norunbatch
-
 package main
 
 import (
@@ -8,8 +6,6 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 )
-
-const hasRunBatch = true
 
 // marshalRunBatch does the same work for each message as its peer: franz-group without a delay, and
 // franz-writers with one.

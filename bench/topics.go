@@ -19,6 +19,7 @@ type content struct {
 
 	optional  bool // a quick run leaves it out unless it is named
 	onlyNamed bool // every run leaves it out unless it is named
+	allRounds bool // it is not limited to keyedRounds
 
 	// For the topics that concurrent handlers read.
 	Keys    int           // distinct keys; 0 gives each record its own
@@ -26,6 +27,9 @@ type content struct {
 	Delay   time.Duration // the time that the handler sleeps
 	Compute time.Duration // the time that it computes
 	Inputs  int32         // if set, the topic has this many partitions, and the handler emits each message
+
+	UsesContext bool // the handler calls Done on its context
+	Headers     int  // of each record
 
 	// For the live workloads.
 	Partitions int32
@@ -93,7 +97,7 @@ func keyedContents() []content {
 			c.Modes = append(c.Modes, jvmMode)
 		}
 	}
-	return slices.DeleteFunc(slices.Concat(cs, batchContents(), onceContents(), forwardContents()), func(c content) bool { return !c.wanted() })
+	return slices.DeleteFunc(slices.Concat(workerContents(), cs, batchContents(), onceContents(), forwardContents(), optionContents()), func(c content) bool { return !c.wanted() })
 }
 
 var (
@@ -149,6 +153,8 @@ func (c content) topic() string { return fmt.Sprintf("bench-%d-%s", os.Getpid(),
 // section returns the name that selects the topic together with others of its kind, if there is one.
 func (c content) section() string {
 	switch {
+	case c.comparesOptions():
+		return optionsSection
 	case c.Backlog != "":
 		return c.Backlog
 	case c.live():
@@ -165,13 +171,13 @@ func (c content) section() string {
 
 func (c content) wanted() bool {
 	names := strings.Split(*topics, ",")
-	implied := *topics == "" || c.section() != "" && slices.Contains(names, c.section())
+	implied := *topics == "" && !c.comparesOptions() || c.section() != "" && slices.Contains(names, c.section())
 	return slices.Contains(names, c.Name) || implied && !c.onlyNamed && !(*quick && c.optional)
 }
 
 // checkSelection rejects a name in -topics that selects nothing.
 func checkSelection() error {
-	known := []string{"", "run", "once", "forward", "live", lagging, distant, "micro"}
+	known := []string{"", "run", "once", "forward", "live", lagging, distant, optionsSection, "micro"}
 	for _, c := range slices.Concat(contents(), keyedContents(), liveContents(), backlogContents()) {
 		known = append(known, c.Name)
 	}

@@ -1,6 +1,6 @@
 // Command control compares Marshal's rebalancing with that of other clients, on one real broker and in
-// the same run. The others are sarama's ConsumerGroup, kafka-go's Reader, franz-go's group
-// (cooperative-sticky) and its next-generation group (KIP-848).
+// the same run. The others are sarama's ConsumerGroup, kafka-go's Reader and franz-go's group, each with
+// every rebalance protocol that it has: eager, cooperative or that of KIP-848.
 //
 //	go run ./control -brokers 127.0.0.1:9092
 //
@@ -49,7 +49,7 @@ var (
 )
 
 // order lists the clients in the order in which they are measured and shown.
-var order = []string{"ours", "sarama", "kafka-go", "franz-go", "kip-848"}
+var order = []string{"ours", "sarama-eager", "sarama-cooperative", "kafka-go", "franz-eager", "franz-cooperative", "kip-848"}
 
 // program is the state of one run of this command.
 type program struct {
@@ -163,7 +163,7 @@ func (p *program) changes() error {
 				if err != nil {
 					return err
 				}
-				p.say("%-9s %3d partitions: in quiet the longest gap was %.0f ms, the machine %.0f %% busy", client, partitions,
+				p.say("%-18s %3d partitions: in quiet the longest gap was %.0f ms, the machine %.0f %% busy", client, partitions,
 					float64(r.quiet.Microseconds())/1e3, 100*r.busy)
 				runs = append(runs, r)
 			}

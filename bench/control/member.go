@@ -23,7 +23,7 @@ const (
 
 // task says what a member does.
 type task struct {
-	Client  string // ours, sarama, kafka-go, franz-go, kip-848
+	Client  string // a key of clients
 	Name    string
 	Brokers []string
 	Group   string
@@ -41,7 +41,10 @@ type task struct {
 // consume reads until ctx ends, and then leaves.
 type consume func(ctx context.Context, t *task, note func(partition int32, offset int64)) error
 
-var clients = map[string]consume{"ours": ours, "sarama": saramaGroup, "kafka-go": kafkaGo, "franz-go": franzGroup, "kip-848": franzNextGen}
+var clients = map[string]consume{
+	"ours": ours, "sarama-eager": saramaEager, "sarama-cooperative": saramaCooperative, "kafka-go": kafkaGo,
+	"franz-eager": franzEager, "franz-cooperative": franzCooperative, "kip-848": franzNextGen,
+}
 
 // serve carries out orders until there are no more.
 func serve(text string) error {

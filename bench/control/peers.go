@@ -10,11 +10,21 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// The peers use their defaults, start at the end of the topic, and commit once a second in the background.
+// The peers use their defaults apart from the protocol, start at the end of the topic, and commit once a second in the background.
 const commitEvery = time.Second
 
-func saramaGroup(ctx context.Context, t *task, note func(int32, int64)) error {
+// saramaEager is sarama's default, the range strategy.
+func saramaEager(ctx context.Context, t *task, note func(int32, int64)) error {
+	return saramaGroup(ctx, t, note, sarama.NewBalanceStrategyRange())
+}
+
+func saramaCooperative(ctx context.Context, t *task, note func(int32, int64)) error {
+	return saramaGroup(ctx, t, note, sarama.NewBalanceStrategyCooperativeSticky())
+}
+
+func saramaGroup(ctx context.Context, t *task, note func(int32, int64), strategy sarama.BalanceStrategy) error {
 	c := sarama.NewConfig()
+	c.Consumer.Group.Rebalance.GroupStrategies = []sarama.BalanceStrategy{strategy}
 	c.ClientID = t.Name
 	c.Consumer.Offsets.Initial = sarama.OffsetNewest
 	g, err := sarama.NewConsumerGroup(t.Brokers, t.Group, c)
@@ -66,8 +76,12 @@ func kafkaGo(ctx context.Context, t *task, note func(int32, int64)) error {
 	return r.Close()
 }
 
-// franzGroup is the classic group with the default balancer, cooperative-sticky.
-func franzGroup(ctx context.Context, t *task, note func(int32, int64)) error {
+func franzEager(ctx context.Context, t *task, note func(int32, int64)) error {
+	return franz(ctx, t, note, kgo.Balancers(kgo.StickyBalancer()))
+}
+
+// franzCooperative is the classic group with the default balancer, cooperative-sticky.
+func franzCooperative(ctx context.Context, t *task, note func(int32, int64)) error {
 	return franz(ctx, t, note)
 }
 

@@ -10,9 +10,9 @@ func TestReportTableHasOneColumnPerClient(t *testing.T) {
 	var r report
 	r.bar("join_900_s", 0.5, "s", 2.5)
 	r.peer("bystander_gap_join_900", "ours", 1, "x")
-	r.peer("join_900_s", "franz-go", 3, "s")
-	assert.Equal(t, `| figure | Marshal | sarama | kafka-go | franz-go | kip-848 |
-|---|---:|---:|---:|---:|---:|
-| join_900_s | 0.5 |  |  | 3 |  |
+	r.peer("join_900_s", "franz-eager", 3, "s")
+	assert.Equal(t, `| figure | Marshal | sarama-eager | sarama-cooperative | kafka-go | franz-eager | franz-cooperative | kip-848 |
+|---|---:|---:|---:|---:|---:|---:|---:|
+| join_900_s | 0.5 |  |  |  | 3 |  |  |
 `, r.table())
 }

@@ -311,33 +311,3 @@ func (h *batchHost) requireFinished() {
 		require.Empty(h.t, l.Value.failing)
 	}
 }
-
-// BenchmarkRunBatch is BenchmarkRun for batches of 1,000.
-func BenchmarkRunBatch(b *testing.B) {
-	const each = 5000
-	for _, keys := range []int{100, each} {
-		b.Run(fmt.Sprint(keys, " keys"), func(b *testing.B) {
-			done := make(chan struct{})
-			var handled atomic.Int64
-			h := startBatches(b, batchSetup{quiet: true}, func(_ context.Context, ms []*message) error {
-				if handled.Add(int64(len(ms)))%each == 0 {
-					done <- struct{}{}
-				}
-				return nil
-			})
-			var all []string
-			for i := range each {
-				all = append(all, strconv.Itoa(i%keys))
-			}
-			raw := encodeKeys(0, all, h.value)
-			b.ReportAllocs()
-			b.ResetTimer()
-			for n := 0; n < b.N; n += each {
-				binary.BigEndian.PutUint64(raw, uint64(n))
-				h.claims[0].preload(raw)
-				h.claims[0].Ready()
-				<-done
-			}
-		})
-	}
-}

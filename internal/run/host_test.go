@@ -152,22 +152,3 @@ func (h *fakeHost) Touch()                                {}
 func (h *fakeHost) Asking(bool)                           {}
 func (h *fakeHost) NotifyIdle()                           {}
 func (h *fakeHost) NotifyDrain()                          {}
-
-// BenchmarkRun measures the path of a message from its record batch to its commit, with a handler that does nothing.
-func BenchmarkRun(b *testing.B) {
-	const each = 5000
-	done := make(chan struct{})
-	h := startHost(b, Config[message]{Options: Options{Concurrency: 64}, Handler: func(_ context.Context, m *message) error {
-		if m.Offset%each == each-1 {
-			done <- struct{}{}
-		}
-		return nil
-	}})
-	b.ReportAllocs()
-	for n := 0; n < b.N; n += each {
-		b.StopTimer()
-		h.add(each)
-		b.StartTimer()
-		<-done
-	}
-}

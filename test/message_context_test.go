@@ -51,7 +51,7 @@ func TestHandlerContextEndsAfterTheGoroutineLeakProfile(t *testing.T) {
 					return ctx.Err()
 				})
 			profileLeaksOnceWaiting(t, "TestHandlerContextEndsAfterTheGoroutineLeakProfile")
-			w.cancel()
+			w.stop()
 			assert.ErrorIs(t, awaitValue(t, causes, "the handler's end"), marshal.ErrClaimLost)
 		})
 	}

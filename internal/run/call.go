@@ -58,7 +58,7 @@ type call[M any] struct {
 // prepare makes c an empty call.
 func (r *Runner[M]) prepare(c *call[M], kind callKind, replay bool, now time.Duration) {
 	if c.scope == nil {
-		c.scope = newScope(r.callCtx, r.config.Clock)
+		c.scope = newScope(r.ctx, r.config.Clock)
 	}
 	c.ctx = &callContext{scope: c.scope, emitter: c.emitter, replay: replay}
 	c.kind, c.tasks, c.attempt, c.skips, c.slowRetry = kind, c.tasks[:0], 1, 0, false

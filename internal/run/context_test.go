@@ -48,13 +48,12 @@ func TestHandlerContextEndsWhenTheCallReturns(t *testing.T) {
 	})
 }
 
-func TestCallContextFollowsItsParent(t *testing.T) {
-	parent, cancel := context.WithCancelCause(WithAttempt(t.Context(), 3))
-	c := &callContext{scope: newScope(parent, clock.New())}
+func TestCallContextFollowsItsScope(t *testing.T) {
+	c := &callContext{scope: newScope(WithAttempt(t.Context(), 3), clock.New())}
 	assert.Equal(t, 3, Attempt(c))
 	assert.NoError(t, c.Err())
 	assert.Nil(t, c.state.Load(), "neither Attempt nor Err may allocate a real context")
-	cancel(errDeclined)
+	c.scope.cancel(errDeclined)
 	assert.Equal(t, context.Canceled, c.Err())
 	assert.Equal(t, errDeclined, context.Cause(c))
 	c.end()
@@ -112,7 +111,7 @@ func TestCallContextBehavesLikeTheStandardOneWheneverItIsFirstUsed(t *testing.T)
 	synctest.Test(t, func(t *testing.T) {
 		for _, timeout := range []time.Duration{0, time.Second, math.MaxInt64 / 2} {
 			for _, order := range orders("use", "derive", "wait", "cancel", "return") {
-				r := &Runner[message]{callCtx: t.Context(), config: Config[message]{Clock: clock.New()}}
+				r := &Runner[message]{ctx: t.Context(), config: Config[message]{Clock: clock.New()}}
 				c := new(call[message])
 				r.prepare(c, callHandler, false, 0)
 				want, cancel := context.WithCancelCause(t.Context())
@@ -257,19 +256,23 @@ func TestCancellingACallReachesNoOtherCallOfItsWorker(t *testing.T) {
 	})
 }
 
-func TestWorkerThatEndsReleasesItsScope(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var scopes [8]*scope
-		h := startHost(t, Config[message]{Options: Options{Concurrency: len(scopes)}, Handler: func(ctx context.Context, m *message) error {
-			scopes[m.Offset] = ctx.(*callContext).scope
-			time.Sleep(time.Second)
+func TestTimeoutRemainsTheCauseIfAShutdownCancelsTheCallLater(t *testing.T) {
+	inBothModes(t, func(t *testing.T, s emitSetup) {
+		var unused [2]context.Context
+		s.Timeout, s.Size = time.Minute, 1
+		h := startEmitting(t, s, func(_ *emitHost, ctx context.Context, m *message) error {
+			unused[m.Offset] = ctx
+			<-t.Context().Done()
 			return nil
-		}})
-		h.add(len(scopes))
+		})
+		for range unused {
+			h.produce(0, 1, 2)
+			pass(40 * time.Second)
+		}
+		h.stop()
 		pass(0)
-		h.runner.SetConcurrency(1)
-		pass(2 * time.Second)
-		assert.Len(t, slices.DeleteFunc(scopes[:], func(s *scope) bool { return s.ctx.Err() != nil }), 1)
+		assert.Equal(t, context.DeadlineExceeded, context.Cause(unused[0]))
+		assert.Equal(t, sentinel.ErrTerminated, context.Cause(unused[1]))
 	})
 }
 
@@ -302,7 +305,7 @@ func TestHeapDoesNotGrowWithCallsSkipsAndChangesOfConcurrency(t *testing.T) {
 		before := play(4)
 		grown := play(rounds.Count(1_000_000/each, 20)) - before
 		require.Equal(t, calls.Load(), h.position())
-		// The runtime's pools vary by up to 300 KiB. Scopes that are not released take about 70 KiB in each round.
+		// The runtime's pools vary by up to 300 KiB. The scopes of workers that have ended would take about 70 KiB in each round.
 		assert.Less(t, grown, int64(1<<20), "after %d calls", calls.Load())
 	})
 }

@@ -91,7 +91,6 @@ func (r *Runner[M]) await(w *worker[M], check leaseCheck, fresh bool) bool {
 		case r.stopping() && len(r.letters.due) == 0, p.hasSurplus():
 			p.workers--
 			p.stepDown(w)
-			w.call.cancel(nil) // or callCtx would keep its scope
 			return false
 		case !p.mayWork(w):
 			r.park(w)

@@ -67,14 +67,10 @@ func (r *Runner[M]) prepare(c *call[M], kind callKind, replay bool, now time.Dur
 
 // cancel ends the context of c with a cause, unless it has ended. No series of its worker may be running.
 func (c *call[M]) cancel(cause error) {
-	if c.scope == nil {
-		return
+	if c.scope != nil {
+		c.ctx.cancel(cause)
+		c.scope = nil
 	}
-	if c.ctx != nil {
-		c.ctx.noteTimeout()
-	}
-	c.scope.cancel(cause)
-	c.scope = nil
 }
 
 // enter makes tasks of one source part of c. The queue must already count them as running.

@@ -33,7 +33,7 @@ func newScope(values context.Context, clock clock.Clock) *scope {
 type callContext struct {
 	scope    *scope
 	deadline atomic.Int64                // Mono, or 0 for none; set just before the call
-	state    atomic.Pointer[cancellable] // nil, returned, or the real context
+	state    atomic.Pointer[cancellable] // nil, returned, cancelled, or the real context
 	emitter  *emitter
 	emits    atomic.Bool // Emit was called, so the worker must collect from the emitter
 	replay   bool        // see IsReplay
@@ -45,8 +45,9 @@ type cancellable struct {
 	returned atomic.Bool
 }
 
-// returned is the state of a call that has returned before its context ended, without needing a real context.
-var returned = new(cancellable)
+// These states say what has ended a context that is not real yet. After a call that has waited, looking at the scope
+// instead would miss the CPU's cache.
+var returned, cancelled = new(cancellable), new(cancellable)
 
 // setTimeout sets the deadline of a call that is made at now.
 func (c *callContext) setTimeout(now, timeout time.Duration) {
@@ -57,7 +58,7 @@ func (c *callContext) setTimeout(now, timeout time.Duration) {
 func (c *callContext) real() *cancellable {
 	for {
 		old := c.state.Load()
-		if old != nil && old != returned {
+		if old != nil && old.ctx != nil {
 			return old
 		}
 		made, parent := new(cancellable), c.scope.ctx
@@ -86,10 +87,17 @@ func (c *callContext) noteTimeout() {
 	}
 }
 
+// cancel ends the context and its scope while the call is running.
+func (c *callContext) cancel(cause error) {
+	c.noteTimeout()
+	c.scope.cancel(cause)
+	c.state.CompareAndSwap(nil, cancelled)
+}
+
 // end ends the context because the call has returned.
 func (c *callContext) end() {
 	c.noteTimeout()
-	if c.state.Load() == nil && c.scope.ctx.Err() == nil && c.state.CompareAndSwap(nil, returned) {
+	if c.state.CompareAndSwap(nil, returned) {
 		return
 	}
 	made := c.real()
@@ -113,7 +121,7 @@ func (c *callContext) Done() <-chan struct{} { return c.real().ctx.Done() }
 
 // Err leaves a deadline to the real context, because a loop may call it far too often to read the clock each time.
 func (c *callContext) Err() error {
-	if c.state.Load() == nil && c.deadline.Load() == 0 && c.scope.ctx.Err() == nil {
+	if c.state.Load() == nil && c.deadline.Load() == 0 {
 		return nil
 	}
 	return c.real().ctx.Err()

@@ -53,7 +53,7 @@ func TestCallContextFollowsItsScope(t *testing.T) {
 	assert.Equal(t, 3, Attempt(c))
 	assert.NoError(t, c.Err())
 	assert.Nil(t, c.state.Load(), "neither Attempt nor Err may allocate a real context")
-	c.scope.cancel(errDeclined)
+	c.cancel(errDeclined)
 	assert.Equal(t, context.Canceled, c.Err())
 	assert.Equal(t, errDeclined, context.Cause(c))
 	c.end()

@@ -1,7 +1,10 @@
 package main
 
 import (
+	"maps"
 	"os"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -46,4 +49,22 @@ func TestBenchmarksPageHasAMarkerForEveryGeneratedTable(t *testing.T) {
 		_, err := between(string(page), name, "")
 		assert.NoError(t, err)
 	}
+}
+
+func TestOptionsTablePutsBothHandlersInOneRow(t *testing.T) {
+	topic := func(c content, cpu map[string]float64) readings {
+		c.Name, c.Modes = optionsPrefix+c.Name, slices.Sorted(maps.Keys(cpu))
+		return readings{c, []map[string]result{round(cpu)}}
+	}
+	rows := strings.Split(optionsTable([]readings{
+		topic(content{Name: "run"}, map[string]float64{"Run": 2, "Run + Key": 5}),
+		topic(content{Name: "run_10ms", Delay: 1}, map[string]float64{"Run": 10, "Run + Key": 11}),
+		topic(content{Name: "headers", Headers: 10}, map[string]float64{"Run": 4}),
+	}), "\n")
+	assert.Equal(t, []string{
+		"| Run | 2.0 |  | 0.0 | 10.0 |  | 0.0 |",
+		"| Run + Key | 5.0 | 2.50 | 0.0 | 11.0 | 1.10 | 0.0 |",
+		"| Run, 10 headers | 4.0 |  | 0.0 | | | |",
+		"",
+	}, rows[2:])
 }

@@ -76,6 +76,8 @@ func newConfig(options []Option) config {
 // Spans have the attributes of the messaging semantic conventions, except the message's key, and
 // marshal.attempt. consumer supplies the group and client ID; it may be nil in a test.
 // The result of marshal.Postpone is no error, and sets the attribute marshal.postponed.
+//
+// Even a span that is not sampled costs a few microseconds, which is several times what Run spends on a quick call.
 func Trace(consumer *marshal.Consumer, next marshal.Handler, options ...Option) marshal.Handler {
 	if next == nil {
 		return nil // for Run to reject

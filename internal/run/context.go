@@ -20,8 +20,8 @@ type scope struct {
 	clock  clock.Clock
 }
 
-// newScope returns a scope with the values of a context. It does not end with that, so only its worker and its calls refer
-// to it, and it needs no release.
+// newScope returns a scope that has the values of a context, but does not end with it. Only its worker and
+// its calls refer to a scope, so it needs no release.
 func newScope(values context.Context, clock clock.Clock) *scope {
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(values))
 	return &scope{ctx: ctx, cancel: cancel, clock: clock}

@@ -50,14 +50,7 @@ func franzBacklog(laneOf func(*kgo.Record) int) reader {
 			return err
 		}
 		defer cl.Close()
-		for {
-			fetches := cl.PollFetches(ctx)
-			if ctx.Err() != nil {
-				return nil
-			}
-			if err := fetches.Err(); err != nil {
-				return err
-			}
+		return pollUntilDone(ctx, cl, func(fetches kgo.Fetches) {
 			lanes := map[int][]*kgo.Record{}
 			fetches.EachRecord(func(r *kgo.Record) { lanes[laneOf(r)] = append(lanes[laneOf(r)], r) })
 			var running sync.WaitGroup
@@ -73,7 +66,7 @@ func franzBacklog(laneOf func(*kgo.Record) int) reader {
 				})
 			}
 			running.Wait()
-		}
+		})
 	})
 }
 

@@ -48,16 +48,9 @@ func franzWriters(ctx context.Context, s *keyedSink) error {
 			})
 		})
 	}
-	for {
-		fetches := cl.PollFetches(ctx)
-		if ctx.Err() != nil {
-			return nil
-		}
-		if err := fetches.Err(); err != nil {
-			return err
-		}
+	return pollUntilDone(ctx, cl, func(fetches kgo.Fetches) {
 		fetches.EachPartition(func(p kgo.FetchTopicPartition) { queues[p.Partition] <- p.Records })
-	}
+	})
 }
 
 // inBatches passes the records of polls to write, in full batches unless no more arrive for batchWait.

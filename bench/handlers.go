@@ -163,14 +163,7 @@ func feedKeyedPool(ctx context.Context, start int64, handle func(*kgo.Record)) e
 	}()
 
 	seed := maphash.MakeSeed()
-	for {
-		fetches := cl.PollFetches(ctx)
-		if ctx.Err() != nil {
-			return nil
-		}
-		if err := fetches.Err(); err != nil {
-			return err
-		}
+	return pollUntilDone(ctx, cl, func(fetches kgo.Fetches) {
 		p := new(poll)
 		p.unfinished.Add(fetches.NumRecords())
 		fetches.EachPartition(func(part kgo.FetchTopicPartition) {
@@ -184,5 +177,5 @@ func feedKeyedPool(ctx context.Context, start int64, handle func(*kgo.Record)) e
 		unmarked.Add(1)
 		polls <- p
 		cl.AllowRebalance()
-	}
+	})
 }

@@ -45,6 +45,20 @@ func franz(ctx context.Context, s *sink, mark bool) error {
 	return nil
 }
 
+// pollUntilDone passes each poll to use, until ctx ends or a fetch fails.
+func pollUntilDone(ctx context.Context, cl *kgo.Client, use func(kgo.Fetches)) error {
+	for {
+		fetches := cl.PollFetches(ctx)
+		if ctx.Err() != nil {
+			return nil
+		}
+		if err := fetches.Err(); err != nil {
+			return err
+		}
+		use(fetches)
+	}
+}
+
 // saramaGroup reads in a group with autocommit, and marks each message. sarama uses one goroutine per partition.
 func saramaGroup(ctx context.Context, s *sink) error {
 	c := sarama.NewConfig()

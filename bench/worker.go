@@ -101,14 +101,7 @@ func franzTimeout(ctx context.Context, s *keyedSink) error {
 		}()
 	}
 	seed := maphash.MakeSeed()
-	for {
-		fetches := cl.PollFetches(ctx)
-		if ctx.Err() != nil {
-			return nil
-		}
-		if err := fetches.Err(); err != nil {
-			return err
-		}
+	return pollUntilDone(ctx, cl, func(fetches kgo.Fetches) {
 		fetches.EachRecord(func(r *kgo.Record) { lanes[maphash.Bytes(seed, r.Key)%workerConcurrency] <- r })
-	}
+	})
 }

@@ -38,8 +38,8 @@ type BatchOptions struct {
 	Size int
 	// Bytes is the most bytes of keys, values and headers in a batch. A batch starts when it has that
 	// many, or when the next message does not fit. A larger message goes alone. If the handler does almost
-	// nothing, it adds up to a third to the CPU for a message. Defaults to 0, which leaves only the limit of
-	// ConsumerOptions.MaxBufferedBytes.
+	// nothing, setting Bytes adds up to a third to the CPU for a message. Defaults to 0, which leaves only
+	// the limit of ConsumerOptions.MaxBufferedBytes.
 	Bytes int
 	// Wait is how long the oldest message of a batch waits for others, at most 24 hours. A batch does not
 	// wait while one of its partitions is at MaxInFlight or out of memory. Defaults to 100 ms.

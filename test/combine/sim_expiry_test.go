@@ -114,11 +114,13 @@ func (s *simulation) expireFailing(t target) {
 	s.removeBelow(p, start)
 
 	// An owner learns of the removal from a fetch, or asks at the handover if a message has failed for a while.
+	// It waits a third of DrainTimeout for that response.
 	time.Sleep(logUniform(r, 10*ms, 10*time.Second))
 	stats, owned = s.statsOf(e, p)
 	s.locked(func() {
 		failing := !stuck.failingSince.IsZero() && time.Since(stuck.failingSince) > problems.LastsAfter && !stuck.skipAsked
-		e.noticeable = owned && !e.draining && (stats.Expired || failing)
+		canAsk := s.Distance.roundTrip < s.drainTimeout()/3
+		e.noticeable = owned && !e.draining && (stats.Expired || failing && canAsk)
 		s.history.Printf("%v had fetched %v up to %d, and can notice the expiry: %t", e.owner, p, e.fetched, e.noticeable)
 	})
 	t.worker = e.owner

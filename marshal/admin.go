@@ -11,6 +11,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/admin/explain"
 	"github.com/kafka-marshal/marshal/internal/typed"
 )
 
@@ -52,22 +53,22 @@ func queryError(err error) error {
 // connectionFlags returns the flags that make another command use the same cluster.
 func (t *tool) connectionFlags() (flags string) {
 	if !slices.Equal(typed.Split(*t.brokers), typed.Split(os.Getenv("MARSHAL_BROKERS"))) {
-		flags += diagnose.Flag("brokers", *t.brokers)
+		flags += explain.Flag("brokers", *t.brokers)
 	}
 	if *t.config != "" {
-		flags += diagnose.Flag("config", *t.config)
+		flags += explain.Flag("config", *t.config)
 	}
 	if *t.topic != marshal.MarshalTopic {
-		flags += diagnose.Flag("log-topic", *t.topic)
+		flags += explain.Flag("log-topic", *t.topic)
 	}
 	return flags
 }
 
 // kafkaToolFlags is like connectionFlags for one of Kafka's tools.
 func (t *tool) kafkaToolFlags() string {
-	flags := diagnose.Flag("-bootstrap-server", strings.Join(t.addresses(), ","))
+	flags := explain.Flag("-bootstrap-server", strings.Join(t.addresses(), ","))
 	if *t.config != "" {
-		flags += diagnose.Flag("-command-config", *t.config)
+		flags += explain.Flag("-command-config", *t.config)
 	}
 	return flags
 }
@@ -76,7 +77,7 @@ func (t *tool) kafkaToolFlags() string {
 func (t *tool) completeAdvice(problems []marshal.Problem) {
 	flags, kafkaFlags := t.connectionFlags(), t.kafkaToolFlags()
 	for i := range problems {
-		if p := &problems[i]; diagnose.IsKafkaCommand(p.Command) {
+		if p := &problems[i]; p.Command != "" && p.Code == diagnose.NoSubscriber.String() { // its command runs one of Kafka's tools
 			p.Command += kafkaFlags
 		} else if p.Command != "" {
 			p.Command += flags

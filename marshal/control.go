@@ -14,7 +14,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
-	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/admin/explain"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
@@ -286,12 +286,12 @@ func (c *controller) print() error {
 	switch {
 	case !c.InEffect:
 	case c.Action == "pause":
-		lines = append(lines, "To undo: "+diagnose.Command("resume", c.Group, lease.Key{Topic: c.Topic, Partition: int32(*c.Partition)})+c.connectionFlags())
+		lines = append(lines, "To undo: "+explain.Command("resume", c.Group, lease.Key{Topic: c.Topic, Partition: int32(*c.Partition)})+c.connectionFlags())
 	case c.Action == "skip" && c.Changed:
 		key := lease.Key{Topic: c.Topic, Partition: int32(*c.Partition)}
-		lines = append(lines, fmt.Sprintf("To undo, if the group uses Run: %s -offset %d%s", diagnose.Command("replay", c.Group, key), *c.Offset, c.connectionFlags()))
+		lines = append(lines, fmt.Sprintf("To undo, if the group uses Run: %s -offset %d%s", explain.Command("replay", c.Group, key), *c.Offset, c.connectionFlags()))
 	case c.Action == "drain":
-		lines = append(lines, "To undo: "+diagnose.MemberCommand("undrain", c.Group, c.Client)+c.connectionFlags())
+		lines = append(lines, "To undo: "+explain.MemberCommand("undrain", c.Group, c.Client)+c.connectionFlags())
 	}
 	_, err := fmt.Fprintln(c.stdout, strings.Join(lines, "\n"))
 	return err

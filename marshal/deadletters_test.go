@@ -16,7 +16,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
-	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/admin/explain"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -191,7 +191,7 @@ func TestSuggestedCommandRepeatsErrorFilterAsTyped(t *testing.T) {
 	const typed = `C:\\new`
 	tool := newLetterTool("deadletters", aboutDeadLetters, io.Discard, io.Discard)
 	require.NoError(t, tool.parse([]string{"-brokers", "localhost:1", "-group", "g", "-error", typed}))
-	assert.Contains(t, tool.selection(), diagnose.Flag("error", typed))
+	assert.Contains(t, tool.selection(), explain.Flag("error", typed))
 }
 
 func TestReplaySuggestsDiscardOnlyForTheDeadLettersThatFailed(t *testing.T) {

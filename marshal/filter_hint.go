@@ -9,7 +9,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
-	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/admin/explain"
 	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 )
 
@@ -69,16 +69,16 @@ func (t *letterTool) findNearest(ctx context.Context, admin *marshal.Admin) (tot
 		flags = " -all"
 	}
 	if f.DeadLetterTopic != "" {
-		flags += diagnose.Flag("dead-letter-topic", f.DeadLetterTopic)
+		flags += explain.Flag("dead-letter-topic", f.DeadLetterTopic)
 	}
-	return nearest.Total, append(hint, "The nearest filter that matches: "+command+diagnose.Flag("group", t.group)+flags+t.connectionFlags())
+	return nearest.Total, append(hint, "The nearest filter that matches: "+command+explain.Flag("group", t.group)+flags+t.connectionFlags())
 }
 
 // filterAsFlags returns the flags for a filter's conditions.
 func filterAsFlags(f deadletters.Filter) (flags string) {
 	add := func(name, value string) {
 		if value != "" {
-			flags += diagnose.Flag(name, value)
+			flags += explain.Flag(name, value)
 		}
 	}
 	add("topic", f.Topic)

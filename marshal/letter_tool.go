@@ -12,7 +12,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
-	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/admin/explain"
 	"github.com/kafka-marshal/marshal/internal/consume/reader"
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
@@ -162,7 +162,7 @@ func (t *letterTool) discardCommand() string {
 // selection returns the flags that make another command select the same dead letters. It leaves out
 // the filters that are named.
 func (t *letterTool) selection(without ...string) string {
-	flags := diagnose.Flag("group", t.group)
+	flags := explain.Flag("group", t.group)
 	for _, name := range filterFlags {
 		if !isSet(t.flags, name) || slices.Contains(without, name) {
 			continue
@@ -171,7 +171,7 @@ func (t *letterTool) selection(without ...string) string {
 		if name == "error" { // parse has unescaped it
 			value = escape(t.filter.Error)
 		}
-		flags += diagnose.Flag(name, value)
+		flags += explain.Flag(name, value)
 	}
 	return flags + t.connectionFlags()
 }

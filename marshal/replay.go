@@ -11,7 +11,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
-	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/admin/explain"
 )
 
 const aboutReplay = `
@@ -320,7 +320,7 @@ func (r *replayer) selectionBeforeHistory() string {
 	if until := r.filter.Until; !until.IsZero() && until.Before(r.survey.HistoryStart) {
 		return r.selection()
 	}
-	return r.selection("until") + diagnose.Flag("until", r.survey.HistoryStart.Format(time.RFC3339))
+	return r.selection("until") + explain.Flag("until", r.survey.HistoryStart.Format(time.RFC3339))
 }
 
 // selectionSinceHistory is like selectionBeforeHistory for the others.
@@ -328,7 +328,7 @@ func (r *replayer) selectionSinceHistory(p *marshal.ReplayResult) string {
 	if p.BeforeHistory == 0 {
 		return r.selection()
 	}
-	return r.selection("since") + diagnose.Flag("since", r.survey.HistoryStart.Format(time.RFC3339))
+	return r.selection("since") + explain.Flag("since", r.survey.HistoryStart.Format(time.RFC3339))
 }
 
 // selectsNewLetters reports whether the filters are sure to match the dead letter of a message that has

@@ -7,12 +7,12 @@ import (
 	"fmt"
 
 	"github.com/kafka-marshal/marshal"
-	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/admin/explain"
 )
 
 // cancelCommand returns the command that ends the group's replays.
 func (t *letterTool) cancelCommand() string {
-	return "marshal replay -cancel" + diagnose.Flag("group", t.group) + t.connectionFlags()
+	return "marshal replay -cancel" + explain.Flag("group", t.group) + t.connectionFlags()
 }
 
 // checkCancel refuses the flags that would suggest that only a part of a replay is cancelled.

@@ -10,6 +10,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/admin/explain"
 )
 
 // waitingLetters is what marshal why and marshal groups say about dead letters. They block nothing, so they
@@ -62,7 +63,7 @@ func (t *tool) countLetters(ctx context.Context, admin *marshal.Admin, group, to
 		if partition >= 0 {
 			filter.Partitions = []int32{partition}
 		}
-		w.Command = "marshal deadletters" + diagnose.Flag("group", group) + filterAsFlags(filter) + t.connectionFlags()
+		w.Command = "marshal deadletters" + explain.Flag("group", group) + filterAsFlags(filter) + t.connectionFlags()
 	}
 	return w
 }
@@ -88,7 +89,7 @@ func (t *tool) addExpiry(ctx context.Context, admin *marshal.Admin, w *waitingLe
 		return problems
 	}
 	return append(problems, marshal.Problem{
-		Code: deadletters.ExpiringCode, Severity: "warning", Partition: -1, Offset: -1,
+		Code: diagnose.DeadLettersExpiring.String(), Severity: "warning", Partition: -1, Offset: -1,
 		Text: w.Expiry.Text, Advice: deadletters.ExpiringAdvice, Command: w.Expiry.Command,
 	})
 }

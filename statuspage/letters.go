@@ -13,6 +13,7 @@ import (
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/deadletters"
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/admin/explain"
 	"github.com/kafka-marshal/marshal/internal/consume/reader"
 	"github.com/kafka-marshal/marshal/internal/run/deadletter"
 )
@@ -62,7 +63,7 @@ func (c *letterCounter) read(ctx context.Context, src source, group string) lett
 			return c.retention(ctx, src, topic)
 		})
 		if e != nil && e.Warning {
-			v.Warning = &problemView{Code: deadletters.ExpiringCode, Severity: "warning", Text: e.Text, Advice: deadletters.ExpiringAdvice, Command: e.Command}
+			v.Warning = &problemView{Code: diagnose.DeadLettersExpiring.String(), Severity: "warning", Text: e.Text, Advice: deadletters.ExpiringAdvice, Command: e.Command}
 		} else if e != nil {
 			v.Expiry = e.Text
 		}
@@ -122,7 +123,7 @@ func countLetters(ctx context.Context, src source, group string) (lettersView, d
 	}
 	v := lettersView{
 		HasTopic: true, Count: tally.Count, AtLeast: tally.Partial || err != nil, Replaying: tally.Replaying,
-		Command: "marshal deadletters" + diagnose.Flag("group", group),
+		Command: "marshal deadletters" + explain.Flag("group", group),
 	}
 	if tally.Count > 0 {
 		v.Oldest, v.Partition, v.Offset = tally.Oldest.UnixMilli(), partitionName(tally.Source.Topic, tally.Source.Partition), tally.Source.Offset

@@ -8,6 +8,7 @@ import (
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/admin/explain"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -95,7 +96,7 @@ func pauses(s *marshal.GroupState) (problems []marshal.Problem) {
 		if dropped[p.Topic] {
 			continue
 		}
-		text := "paused " + diagnose.Attribution(p.By, p.Reason, elapsed(p.Since, s.Time))
+		text := "paused " + explain.Attribution(p.By, p.Reason, elapsed(p.Since, s.Time))
 		if len(p.Except) == 1 {
 			text += fmt.Sprint(", except partition ", p.Except[0])
 		} else if len(p.Except) > 1 {
@@ -103,7 +104,7 @@ func pauses(s *marshal.GroupState) (problems []marshal.Problem) {
 		}
 		problems = append(problems, marshal.Problem{
 			Code: "paused", Severity: diagnose.Info, Topic: p.Topic, Partition: p.Partition, Text: text,
-			Command: diagnose.Command("resume", s.Group, lease.Key{Topic: p.Topic, Partition: p.Partition}),
+			Command: explain.Command("resume", s.Group, lease.Key{Topic: p.Topic, Partition: p.Partition}),
 		})
 	}
 	return problems
@@ -121,8 +122,8 @@ func unreportedDrains(s *marshal.GroupState) (problems []marshal.Problem) {
 		if !reported[d.Client] {
 			problems = append(problems, marshal.Problem{
 				Code: "drained", Severity: diagnose.Info, Client: d.Client,
-				Text:    "drained " + diagnose.Attribution(d.By, d.Reason, elapsed(d.Since, s.Time)),
-				Command: diagnose.MemberCommand("undrain", s.Group, d.Client),
+				Text:    "drained " + explain.Attribution(d.By, d.Reason, elapsed(d.Since, s.Time)),
+				Command: explain.MemberCommand("undrain", s.Group, d.Client),
 			})
 		}
 	}

@@ -35,6 +35,7 @@ type placement struct {
 var layout = map[string]placement{
 	"internal/admin":          {layer: runtimeLayer},
 	"internal/admin/diagnose": {layer: pureLayer},
+	"internal/admin/explain":  {layer: pureLayer},
 
 	"internal/run":          {layer: runtimeLayer},
 	"internal/run/isolate":  {layer: pureLayer},

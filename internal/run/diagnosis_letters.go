@@ -110,7 +110,7 @@ func (d *diagnosis) letterCondition(fraction float64, handled int64, now time.Du
 	dead, good := float64(m.dead-base.dead), float64(handled-base.handled)
 	c := extension.Condition{
 		Kind: extension.ConditionDeadLettering, Offset: -1, Percent: int(math.Round(100 * dead / (dead + good))), Detail: m.why,
-		PerHour: int(min(math.Ceil(float64(own)/period.Hours()*fraction), math.MaxInt32)), Reason: "the handler failed with " + m.class,
+		PerHour: int(min(math.Ceil(float64(own)/period.Hours()*fraction), math.MaxInt32)), Reason: extension.FailedWith + m.class,
 	}
 	if m.exhaustedAt != 0 && now-m.exhaustedAt <= letterWindow { // those may be good messages, so they decide the advice
 		c.Detail = extension.DetailAttempts

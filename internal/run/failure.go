@@ -129,7 +129,7 @@ func (f *failure) obstacle(cause string) string {
 	case f.loop != nil:
 		return fmt.Sprintf("%v (%s); %s", f.loop, loopAdvice, cause)
 	case f.state == blocked:
-		return cause + "; neither DeadLetterTopic nor OnDeadLetter is set"
+		return cause + "; " + extension.NoLetterTopic + " is set"
 	case f.last.reason != "":
 		return f.last.reason + "; " + cause
 	}

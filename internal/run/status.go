@@ -230,7 +230,7 @@ func (t *Trouble[M]) Condition() (c extension.Condition, since time.Duration) {
 	f := &t.failure
 	c = extension.Condition{
 		Kind: extension.ConditionBlocked, Offset: t.Offset, Attempts: f.attempts, Failing: t.Failing, Cause: t.cause,
-		Reason: "the handler failed with " + f.cause.class, Count: t.alike, Successes: t.others,
+		Reason: extension.FailedWith + f.cause.class, Count: t.alike, Successes: t.others,
 	}
 	if t.cause == extension.CausePostponed && t.queued {
 		c.Detail = extension.DetailQueued

@@ -42,7 +42,7 @@ func isAliveWorker(in *lease.Instance) bool { return in.Status == lease.Alive &&
 func checkLevels(w *lease.World, verb string, now time.Time) (clients []string, err error) {
 	var old []lease.InstanceID
 	for in := range w.Instances() {
-		if isAliveWorker(in) && in.MaxVersion < extension.MinLevel && !diagnose.Expired(in, now) {
+		if isAliveWorker(in) && in.MaxVersion < extension.MinLevel && !diagnose.LeaseExpired(in, now) {
 			old = append(old, in.ID)
 		}
 	}

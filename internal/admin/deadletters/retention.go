@@ -11,15 +11,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/admin/explain"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// The code and the advice of the problem that an Expiry with a warning stands for.
-const (
-	ExpiringCode   = "dead_letters_expiring"
-	ExpiringAdvice = "Replay or discard the dead letters before then, or keep them for as long as it takes:"
-)
+// ExpiringAdvice is the advice for an Expiry with a warning.
+const ExpiringAdvice = "Replay or discard the dead letters before then, or keep them for as long as it takes:"
 
 // Retention has the fields of the public type of that name.
 type Retention struct {
@@ -107,6 +104,7 @@ func (r Retention) expiry(topic string, written, now time.Time) *Expiry {
 	if sentences == nil {
 		return nil
 	}
-	e.Text, e.Command = strings.Join(sentences, " "), diagnose.AlterTopicCommand(topic, settings)
+	e.Text = strings.Join(sentences, " ")
+	e.Command = "kafka-configs.sh --alter --entity-type topics" + explain.Flag("-entity-name", topic) + " --add-config " + settings
 	return e
 }

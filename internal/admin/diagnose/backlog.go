@@ -1,56 +1,105 @@
 package diagnose
 
 import (
-	"cmp"
-	"fmt"
-	"slices"
-	"strings"
+	"time"
+
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 )
 
-// Partitions that are behind for one reason get the same words, so that they are shown together.
-
-// backlogKind is what such partitions have in common.
-type backlogKind struct {
-	cause     string // what their texts say after the figures
-	advice    string // as if their owners had other partitions, and were not new
-	forwarder bool
+// Backlog describes one partition that is late, or several that are late for one reason.
+type Backlog struct {
+	Partitions int
+	Lag        int64
+	Age        time.Duration // of the oldest uncommitted message; not positive if unknown
+	Highest    *Partition    // the one with the highest lag
+	NewOwner   *Partition    // the same among those whose owners may keep exiting, if any
+	Queued     bool          // some messages are postponed, and others wait for a free handler
 }
 
-// backlogKind reports whether a problem of p is a backlog, and of which kind.
-func (g *Group) backlogKind(p Partition, problem Problem) (backlogKind, bool) {
-	if problem.Code != "behind" {
-		return backlogKind{}, false
+func (p Partition) backlog() Backlog {
+	b := Backlog{Partitions: 1, Lag: p.Lag(), Age: p.Age, Highest: &p}
+	if p.NewOwner {
+		b.NewOwner = &p
 	}
-	cause, ok := strings.CutPrefix(problem.Text, p.backlog())
-	advice := strings.Replace(strings.TrimPrefix(problem.Advice, p.newOwnerAdvice()), addPartitions, addWorkers, 1)
-	_, l, _ := g.w.Owner(p.Key.Topic, p.Key.Partition)
-	return backlogKind{cause, advice, g.reports.Forwarders[l.Instance]}, ok
+	return b
 }
 
-// lagging is a partition that is behind, and the index of that problem.
-type lagging struct {
-	Partition
-	problem int
+// progress judges a partition by its offsets alone, if no condition accounts for its lag. queued says that
+// some messages are postponed, which holds the committed offset back, and others wait for a free handler.
+func (g *Group) progress(p Partition, owner *Member, queued bool) *Finding {
+	if !p.Late {
+		return nil
+	}
+	f := &Finding{Code: Stuck, Severity: Error, Case: g.limitOnWorkers(p, owner), Backlog: p.backlog()}
+	if g.slow != owner {
+		f.Peer = g.slow
+	}
+	// An owner reports a wait that is unusual for its application.
+	working := owner.Load.InFlight > 0 && p.Unchanged < extension.MaxStall+Patience
+	switch {
+	case queued:
+		f.Code, f.Severity, f.Backlog.Queued = Behind, Warning, true
+	case p.Open && p.Unchanged >= Patience:
+	case p.Open && p.OpenFrom == p.Next:
+		return nil // it has caught up, and most transactions end soon
+	case working && p.Age >= 0 && p.Age < extension.MaxStall+Patience && (p.Age-p.Unchanged < Patience || p.Lag() <= owner.Load.InFlight):
+		return nil // it commits in batches
+	case working, p.Unchanged < Patience:
+		f.Code, f.Severity = Behind, Warning
+	}
+	return f
 }
 
-// shareBacklog gives the problems of several partitions one text and one piece of advice.
-func shareBacklog(problems []Problem, all []lagging, kind backlogKind) {
-	var total Partition
-	for _, p := range all {
-		total.End, total.Age = total.End+max(p.Lag(), 0), max(total.Age, p.Age)
+// limitOnWorkers returns why another worker would not relieve the owner of p, or Plain if it would.
+func (g *Group) limitOnWorkers(p Partition, owner *Member) Case {
+	switch k, _, _ := g.w.Owner(p.Key.Topic, p.Key.Partition); {
+	case owner.Held == 1 && k == p.Key:
+		return OnlyPartition
+	case owner.Held == 1:
+		return WholeTopics
+	case g.topics[k.Topic].greedy:
+		return GreedyPeers
 	}
-	slices.SortStableFunc(all, func(a, b lagging) int { return cmp.Compare(b.Lag(), a.Lag()) })
-	text := fmt.Sprintf("in %d partitions, %s%s; %s/%d has the highest lag, %d",
-		len(all), total.backlog(), kind.cause, all[0].Key.Topic, all[0].Key.Partition, all[0].Lag())
+	return Plain
+}
 
-	advice := kind.advice
-	if !slices.ContainsFunc(all, func(p lagging) bool { return strings.Contains(problems[p.problem].Advice, addWorkers) }) {
-		advice = strings.Replace(advice, addWorkers, addPartitions, 1) // no owner could be relieved
+// shareBacklogs gives the partitions that are behind for one reason the same facts, so that they are shown together.
+func shareBacklogs(found []*Finding) {
+	type reason struct {
+		limit                         Case
+		slow                          *Member
+		queued, atCapacity, forwarder bool
 	}
-	if i := slices.IndexFunc(all, func(p lagging) bool { return p.NewOwner }); i >= 0 {
-		advice = all[i].newOwnerAdvice() + advice
+	alike := map[reason][]*Finding{}
+	for _, f := range found {
+		if f.Code == Behind {
+			r := reason{f.Case, f.Peer, f.Backlog.Queued, f.Example != nil, f.Member.Forwarder}
+			if r.limit == OnlyPartition { // another worker helps if it relieves any of the owners
+				r.limit = Plain
+			}
+			alike[r] = append(alike[r], f)
+		}
 	}
-	for _, p := range all {
-		problems[p.problem].Text, problems[p.problem].Advice = text, advice
+	for _, all := range alike {
+		total, limit := all[0].Backlog, all[0].Case
+		for _, f := range all[1:] {
+			b := f.Backlog
+			total.Partitions, total.Lag, total.Age = total.Partitions+1, total.Lag+b.Lag, max(total.Age, b.Age)
+			total.Highest, total.NewOwner = higherLag(total.Highest, b.Highest), higherLag(total.NewOwner, b.NewOwner)
+			if f.Case != OnlyPartition {
+				limit = f.Case
+			}
+		}
+		for _, f := range all {
+			f.Backlog, f.Case = total, limit
+		}
 	}
+}
+
+// higherLag prefers a. Either may be nil.
+func higherLag(a, b *Partition) *Partition {
+	if a == nil || b != nil && b.Lag() > a.Lag() {
+		return b
+	}
+	return a
 }

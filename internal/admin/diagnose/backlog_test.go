@@ -2,16 +2,19 @@ package diagnose
 
 import (
 	"slices"
-	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
-	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-func TestBacklogsShareTheirWordsOnlyIfOneAdviceFits(t *testing.T) {
+func TestBacklogsAreSharedOnlyIfOneRemedyFits(t *testing.T) {
+	type backlog struct {
+		partitions int
+		limit      Case
+	}
 	two, third := []lease.Key{first, second}, []lease.Key{{Topic: "orders", Partition: 2}}
 	other := []lease.Key{{Topic: "other"}, {Topic: "other", Partition: 1}}
 	greedy := func(topic string) lease.Interest {
@@ -20,32 +23,45 @@ func TestBacklogsShareTheirWordsOnlyIfOneAdviceFits(t *testing.T) {
 	for name, c := range map[string]struct {
 		a, b         lease.Interest
 		aOwns, bOwns []lease.Key // in the order of their lag, the lowest first
-		newOwner     bool        // of the first partition
-		want         string      // a line for each distinct problem
+		want         []backlog
 	}{
-		"an owner of one partition":    {aOwns: two, bOwns: third, want: "^in 3 .*orders/2 has the highest .*add workers.*$"},
-		"only owners of one partition": {aOwns: two[:1], bOwns: third, want: "^in 2 .*More workers cannot help.*$"},
-		"a new owner":                  {aOwns: two, newOwner: true, want: "^in 2 .*The owner of orders/0 is new, .*add workers.*$"},
-		"a greedy owner":               {aOwns: two, b: greedy("other"), bOwns: other, want: "^in 2 .*add workers.*\nin 2 .*GreedyClaims.*$"},
-		"forwarders":                   {a: asForwarder, aOwns: two, b: asForwarder, bOwns: third, want: "^in 3 .*add forwarders.*$"},
-		"a forwarder and a worker":     {a: asForwarder, aOwns: two, bOwns: third, want: "^in 2 .*add forwarders.*\nlag is .*More workers cannot help.*$"},
-		"a forwarder's greedy peer":    {a: asForwarder, aOwns: two, b: greedy("orders"), want: "^in 2 .*add forwarders.*$"},
+		"an owner of one partition":    {aOwns: two, bOwns: third, want: []backlog{{3, Plain}}},
+		"only owners of one partition": {aOwns: two[:1], bOwns: third, want: []backlog{{2, OnlyPartition}}},
+		"a greedy owner":               {aOwns: two, b: greedy("other"), bOwns: other, want: []backlog{{2, Plain}, {2, GreedyPeers}}},
+		"forwarders":                   {a: asForwarder, aOwns: two, b: asForwarder, bOwns: third, want: []backlog{{3, Plain}}},
+		"a forwarder and a worker":     {a: asForwarder, aOwns: two, bOwns: third, want: []backlog{{2, Plain}, {1, OnlyPartition}}},
 	} {
-		s := newForwarderGroup()
+		s := newBuilder()
 		s.join("a", c.a, c.aOwns...)
 		s.join("b", c.b, c.bOwns...)
 		var partitions []Partition
 		for i, k := range slices.Concat(c.aOwns, c.bOwns) {
-			partitions = append(partitions, Partition{Key: k, End: int64(100 + i), Late: true, NewOwner: c.newOwner && i == 0})
+			partitions = append(partitions, Partition{Key: k, End: int64(100 + i), Late: true, NewOwner: i == 0})
 		}
-		s.Conditions = map[lease.Key]Condition{}
-		s.AddConditions(s.w, &s.ext)
-		g := NewGroup("g", s.w, s.Reports, new(policy.Planner).PlanWith(s.w, &s.ext), s.now)
-		var lines []string
-		for _, p := range g.ForForwarders(g.Partitions(partitions)) {
-			lines = append(lines, p.Text+". "+p.Advice)
+		var got []backlog
+		found := s.group().All(partitions, nil)
+		for _, f := range found {
+			got = append(got, backlog{f.Backlog.Partitions, f.Case})
 		}
-		assert.Len(t, lines, len(partitions), name)
-		assert.Regexp(t, c.want, strings.Join(slices.Compact(lines), "\n"), name)
+		assert.Len(t, got, len(partitions), name)
+		assert.Equal(t, c.want, slices.Compact(got), name)
+		assert.Equal(t, partitions[c.want[0].partitions-1], *found[0].Backlog.Highest, name)
+		assert.Equal(t, partitions[0], *found[0].Backlog.NewOwner, name)
+	}
+}
+
+func TestLatePartitionIsJudgedByItsOffsetsIfTheOwnerReportsNoCause(t *testing.T) {
+	for _, c := range []struct {
+		age, unchanged time.Duration
+		want           []verdict
+	}{
+		{29 * time.Second, 30 * time.Second, nil},
+		{time.Hour, 30 * time.Second, only(Warning, Behind, Plain, 0)},
+		{time.Hour, time.Hour, only(Error, Stuck, Plain, 0)},
+	} {
+		s := newBuilder()
+		s.heartbeat(s.owner(), 50)
+		found := s.group().One(Partition{Key: first, End: 60, Late: true, Age: c.age, Unchanged: c.unchanged}, "a", nil)
+		assert.Equal(t, c.want, verdicts(found), "%+v", c)
 	}
 }

@@ -1,275 +1,171 @@
 package diagnose
 
 import (
-	"fmt"
-	"strings"
-	"time"
+	"slices"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
-	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// passedBack is the kind of condition, and the code, of a partition whose next handover waits.
-const passedBack = "passed_back"
+// Condition is an owner's report on a partition, with what the rest of the group's state says about it.
+type Condition struct {
+	extension.Condition
+	Owner    *Member
+	Paused   bool     // an operator has paused its partition
+	Replayed bool     // its message is in a dead-letter replay, so it may be below the committed offset
+	Common   *Finding // the cause that it has in common with others, if any
 
-// report is a condition of a running owner, with what the group's other conditions say about it.
-type report struct {
-	Condition
-	key   lease.Key
-	owner *lease.Instance
-
-	shared    Problem // replaces its own problem, unless that has no code
-	merged    Problem // does so only in a list of partitions
-	blameless bool    // too many messages or outputs fail to blame this one
+	blameless bool // too many messages or outputs fail to blame this one
 }
 
-// readConditions sets g.reported and g.stalled. A stopped owner's conditions are out of date.
-func (g *Group) readConditions() {
-	g.reported, g.stalled = map[lease.Key][]*report{}, map[lease.InstanceID]*report{}
-	for k := range g.reports.Conditions {
-		_, l, owned := g.w.Owner(k.Topic, k.Partition)
-		if !owned || !g.running(g.w.Instance(l.Instance)) {
+// addConditions leaves out the condition of a message that is skipped, which its owner withdraws only a little later.
+func (g *Group) addConditions(owner *Member) {
+	published, _ := g.ext.AllConditions(g.w, owner.ID)
+	for _, p := range published {
+		c := &Condition{Condition: p, Owner: owner}
+		_, c.Paused = g.ext.Controls().Paused(c.Key)
+		c.Replayed = (c.Kind.NamesMessage() || c.Kind == extension.ConditionFailed) && g.ext.Replays().Pending(c.Key, c.Offset)
+		skipped := slices.ContainsFunc(g.ext.Controls().Skips(c.Key), func(skip extension.Control) bool { return skip.Offset == c.Offset })
+		if skipped && c.Kind.NamesMessage() && !c.Replayed {
 			continue
 		}
-		for _, c := range g.reports.all(k) {
-			r := &report{Condition: c, key: k, owner: g.w.Instance(l.Instance)}
-			g.reported[k] = append(g.reported[k], r)
-			if other := g.stalled[l.Instance]; c.Kind == "stalled" && (other == nil || lease.CompareKeys(k, other.key) < 0) {
-				g.stalled[l.Instance] = r
-			}
+		if g.conditions[c.Key] = append(g.conditions[c.Key], c); c.Kind == extension.ConditionStalled && owner.Stalled == nil {
+			owner.Stalled = c
 		}
 	}
 }
+
+// isCurrent is false for the condition of an owner that has stopped.
+func (c *Condition) isCurrent() bool { return c.Owner.running() }
 
 // explainsBacklog reports whether the condition accounts for the partition's lag.
-func (c Condition) explainsBacklog() bool {
-	return c.Kind != passedBack && c.Kind != "dead_lettering" && c.Detail != extension.DetailQueued
+func (c *Condition) explainsBacklog() bool {
+	return c.Kind != extension.ConditionPassedBack && c.Kind != extension.ConditionDeadLettering && c.Detail != extension.DetailQueued
 }
 
-// details returns the reason for display, after a colon.
-func (c Condition) details() string {
-	if c.Reason == "" {
-		return ""
-	}
-	return ": " + extension.Condition{Batch: c.Batch, Reason: c.Reason, Letters: c.Letters}.Text()
+// isDelay reports whether the handler has asked for the wait, with Postpone or RetryAfter.
+func (c *Condition) isDelay() bool {
+	return c.Cause == extension.CauseDelayed || c.Cause == extension.CausePostponed
 }
 
-// condition explains what the owner has published about a partition.
-func (g *Group) condition(c *report, of Partition) Problem {
-	p, age := Problem{Code: c.Kind, Severity: Error, Offset: c.Offset}, seconds(g.now.Sub(c.Since))
-	details := c.details()
+// holdsMessage reports whether the condition shows that the owner has fetched the oldest unfinished message.
+func (c *Condition) holdsMessage() bool { return (c.Kind.NamesMessage() || c.isDelay()) && !c.Replayed }
+
+// InDoubt reports whether the message is uncommitted, and may merely wait in the application's buffer while that
+// hangs on another. In a pool, such a message can be passed, so it must also be overdue. The count in the owner's
+// heartbeat covers its other consumers, and an owner that is too old to mark the condition.
+func (c *Condition) InDoubt() bool {
+	standsOut := !c.Batch && (c.Successes == extension.SuccessesAmong || c.Owner.Load.InFlight <= 1)
+	return c.Uncommitted && (!standsOut || c.Cause == extension.CausePassed)
+}
+
+func (c *Condition) peek() Action { return Action{Peek, c.Key, c.Offset} }
+
+// messageCodes holds the codes of the kinds that name a message.
+var messageCodes = map[extension.ConditionKind]Code{
+	extension.ConditionRetrying: Retrying, extension.ConditionBlocked: Blocked, extension.ConditionStalled: Stalled,
+}
+
+// condition judges one condition of p by itself.
+func (g *Group) condition(c *Condition, p Partition) *Finding {
+	f := &Finding{Severity: Error, Offset: c.Offset, Conditions: Conditions{c}, Affected: Conditions{c}, Example: c}
 	switch c.Kind {
-	case "retrying", "blocked", "stalled":
-		p = g.message(c, age, c.Offset < of.Start && !c.Replayed)
-	case "hot_key":
-		p.Severity, details = Warning, ""
-		p.Text = fmt.Sprintf("%d%% of the waiting messages have the same key as offset %d, and are handled one at a time", c.Percent, c.Offset)
-		p.Advice = "More workers or a higher Concurrency cannot help. Look at the key, and then make its handler faster, " +
-			"spread its messages over more keys, or order them by a finer RunOptions.Key."
-		p.Command = peek(c.key, c.Offset)
-	case "throttled":
-		if p = c.throttled(of, age); c.Cause == extension.CauseDelayed {
-			details = ""
+	case extension.ConditionRetrying, extension.ConditionBlocked, extension.ConditionStalled:
+		g.judgeMessage(f, c, c.Offset < p.Start && !c.Replayed)
+	case extension.ConditionHotKey:
+		f.Code, f.Severity, f.Action = HotKey, Warning, c.peek()
+	case extension.ConditionThrottled:
+		judgeLimit(f, c, p)
+	case extension.ConditionFailed:
+		f.Code = Failed
+	case extension.ConditionUnread:
+		switch stalled := c.Owner.Stalled; {
+		case c.Cause == extension.CauseUsual, stalled != nil && stalled.Cause == extension.CauseUsual:
+			f.Severity = Info
+		case stalled != nil:
+			f.Severity, f.Action = Warning, Action{Verb: Why, Key: stalled.Key}
 		}
-	case "failed":
-		p.Text = fmt.Sprintf("the owner has been unable to read it for %v", age)
-		p.Advice = "Check the partition's leader and the workers' ACLs. Raise MaxBatchBytes for an oversized batch. " +
-			"For a corrupt batch or an offset that is out of range, use marshal seek; the messages that it passes stay unprocessed."
-		if c.Replayed {
-			p.Text = fmt.Sprintf("the owner has been unable to read offset %d for %v", c.Offset, age)
-			p.Advice = "An expired message is read from the dead-letter topic, so check the leaders of both topics. " +
-				"The owner's log names the one that fails. The replay goes on after the repair, unless you end it with marshal replay -cancel."
+		f.Code = Unread
+	case extension.ConditionNotStarted:
+		if f.Code = NotStarted; !c.HookFailing && !c.HookBlocked {
+			f.Severity = Warning
 		}
-	case "unread":
-		p.Text = fmt.Sprintf("messages are ready, but the application has taken none for %v", age)
-		g.adviseOnUnread(c, &p)
-	case "not_started":
-		p.Severity, p.Text = Warning, fmt.Sprintf("reading has not started after %v", age)
-		p.Advice = "The owner's log says what it waits for."
-		switch c.Reason {
-		case extension.ReasonHookRunning, extension.ReasonHookOfSet:
-			p.Advice = "The application is setting the partition up, which may take any time. Take a goroutine dump if this is unusual."
-		case extension.ReasonHookFailing:
-			p.Severity, p.Advice = Error, "The owner's log has the error."
-		case extension.ReasonHookBlocked:
-			p.Severity, p.Advice = Error, "The owner's log names the hook. Take a goroutine dump, then restart the worker."
-		}
-	case "paused":
-		p.Code, p.Severity, p.Text = "paused_locally", Info, fmt.Sprintf("the owner's application called Pause %v ago", age)
-		p.Advice = "Only that application can resume it; marshal resume does not."
-	case passedBack:
-		p.Severity, p.Text = Warning, "the workers disagree about who should own it"
-		p.Advice = "Its owner reads it meanwhile. If this lasts, run the same release with the same options on all workers; " +
-			"a worker that joins or leaves also makes the group plan again."
-	default:
-		p.Code, p.Severity, p.Text = "notice", Warning, "the owner reports a condition that this release does not know"
+	case extension.ConditionPaused:
+		f.Code, f.Severity = PausedLocally, Info
+	case extension.ConditionPassedBack:
+		f.Code, f.Severity = PassedBack, Warning
 	}
-	if c.Replayed {
-		p.Text += " during a replay"
+	if c.InDoubt() || c.Kind == extension.ConditionUnread && c.Owner.Stalled == nil {
+		f.addRemarks()
 	}
-	p.Text += details
-	if n := c.messages(); n > 1 && c.Kind == "stalled" {
-		p.Text += fmt.Sprintf("; %d messages hang", n)
-	} else if n > 1 {
-		p.Text += fmt.Sprintf("; %d messages are failing", n)
-	}
-	if c.Full {
-		p.Text += "; no later message is delivered"
-	}
-	if c.inDoubt() || c.Kind == "unread" && g.stalled[c.owner.ID] == nil {
-		g.addRemarks(&p, sharing{c})
-	}
-	return p
+	return f
 }
 
-const (
-	logHasError = "The owner's log has the error."
-	usualAdvice = "This is normal if the application commits in batches or has slow handlers. " +
-		"It becomes an error after StallTimeout or, without that option, once it is unusually long and over a minute."
-)
-
-// message explains a condition that names a message. It offers to skip the message only if nothing
-// suggests that another one, or a dependency, is at fault.
-func (g *Group) message(c *report, age time.Duration, expired bool) Problem {
-	p := Problem{Code: c.Kind, Severity: Error, Offset: c.Offset, Advice: logHasError}
-	switch c.Kind {
-	case "retrying":
-		if p.Text = fmt.Sprintf("offset %d has been retried for %v", c.Offset, age); c.Attempts > 0 {
-			p.Text += fmt.Sprintf(" (attempt %d)", c.Attempts)
-		}
-	case "blocked":
-		p.Text = fmt.Sprintf("Run gave up on offset %d, which has been unfinished for %v", c.Offset, age)
-		p.Advice += " " + c.blockedAdvice()
-	case "stalled":
-		p.Text = fmt.Sprintf("offset %d was delivered and has been unfinished for %v", c.Offset, age)
-		if p.Advice = c.stalledAdvice(); c.Cause == extension.CausePassed {
-			p.Severity, p.Text = Warning, p.Text+", although later messages are finished"
-		}
+// judgeMessage offers to skip the message of c only if nothing suggests that another one, or a dependency, is at fault.
+func (g *Group) judgeMessage(f *Finding, c *Condition, expired bool) {
+	if f.Code = messageCodes[c.Kind]; f.Code == Stalled && c.Cause == extension.CausePassed {
+		f.Severity = Warning
 	}
-	skip := fmt.Sprint(Command("skip", g.name, c.key), " -offset ", c.Offset)
+	skip, ofOutput := Action{Skip, c.Key, c.Offset}, c.Cause == extension.CauseOutput
 	// Run blocks a key only if it could not write the dead letter, and then the command could not either.
 	// Nor can the command read an expired message.
-	if g.reports.HasLetterTopic && !expired && (c.Kind != "blocked" || c.Cause == extension.CauseOutput) {
-		skip += deadLetterFlag
+	if g.letterTopic && !expired && (f.Code != Blocked || ofOutput) {
+		skip.Verb = SkipToDeadLetter
 	}
 	switch {
 	case c.Cause == extension.CauseUsual:
-		p.Severity, p.Advice = Info, usualAdvice
-	case expired && g.reports.HasLetterTopic && c.Cause != extension.CauseOutput: // a handover keeps it
+		f.Severity = Info
+	case expired && g.letterTopic && !ofOutput: // a handover keeps it
 	case c.Cause == extension.CausePostponed:
-		p.Code, p.Severity, p.Text = "postponed", Warning, fmt.Sprintf("offset %d has been postponed for %v", c.Offset, age)
-		p.Advice, p.Command = logHasError+" The message is retried when the handler asked, and no attempt is counted.", peek(c.key, c.Offset)
-	case c.Cause == extension.CauseOutput:
-		p.Text = fmt.Sprintf("the outputs of offset %d have been unwritten for %v", c.Offset, age)
-		p.Advice = "The messages are probably not at fault. The owner's log has the error, and the owner keeps retrying the write."
-		if c.Kind == "blocked" && !c.blameless { // only a refusal of a few outputs can be due to their messages
-			p.Advice, p.Command = "The owner's log has the error, and the owner keeps retrying the write. If the outputs may be lost, skip the message.", skip
+		f.Code, f.Severity, f.Action = Postponed, Warning, c.peek()
+	case ofOutput:
+		if f.Case = Unwritten; f.Code == Blocked && !c.blameless { // only a refusal of a few outputs can be due to their messages
+			f.Action = skip
 		}
-	case c.inDoubt():
-		p.Advice, p.Command = inDoubtAdvice+" "+p.Advice, peek(c.key, c.Offset)
-	case c.blameless && c.merged.Code != "":
-		p.Advice, p.Command = "Several messages fail or hang, so a dependency "+partlyDown+". "+c.merged.Advice, peek(c.key, c.Offset)
+	case c.InDoubt():
+		f.Case, f.Action = InDoubt, c.peek()
+	case c.blameless && c.Common != nil:
+		f.Case, f.Action = OneOfMany, c.peek()
 	case c.Cause == extension.CauseUnproven:
-		p.Severity, p.Command = Warning, peek(c.key, c.Offset)
-		doubt := " The message may be bad, or this may be an outage."
-		if c.Letters > 0 {
-			doubt = " The message may be as bad as those dead letters, or this may be an outage."
-		}
-		p.Advice = logHasError + doubt + " It is retried meanwhile, and its attempts are not counted until other calls succeed or MaxOutage has passed. " +
-			"A bad message can block its key for good, unless the handler returns Permanent for it."
+		f.Case, f.Severity, f.Action = Unproven, Warning, c.peek()
 	case c.Batch:
-		p.Advice = "Any message of the batch may be at fault, so do not skip this one. " + p.Advice
-		if c.Kind != "stalled" {
-			p.Advice += " A batch that fails is split until the bad message is alone."
-		}
+		f.Case = InBatch
 	case c.blameless:
-		p.Command = peek(c.key, c.Offset)
+		f.Action = c.peek()
 	default:
-		p.Advice, p.Command = p.Advice+" "+skipAdvice(skip), skip
-	}
-	return p
-}
-
-const deadLetterFlag = " -dead-letter"
-
-// skipAdvice introduces a command that skips a message.
-func skipAdvice(command string) string {
-	if strings.HasSuffix(command, deadLetterFlag) {
-		return "To let its key go on, skip the message. It becomes a dead letter, which you can replay after a fix."
-	}
-	return "If the message may stay unprocessed, skip it."
-}
-
-// blockedAdvice says how to free a message that Run has given up on.
-func (c Condition) blockedAdvice() string {
-	remedy := "repair the cause that keeps it from becoming a dead letter."
-	if strings.Contains(c.Reason, "neither DeadLetterTopic nor OnDeadLetter") {
-		remedy = "set RunOptions.DeadLetterTopic."
-	}
-	if c.Detail == extension.DetailAttempts {
-		return "It has used up RunOptions.MaxAttempts; a restart of the worker tries it again. To set such a message aside, " + remedy
-	}
-	return "To set such a message aside, " + remedy
-}
-
-// stalledAdvice says how to find out why a message is not finished. It mentions Timeout only as the owner
-// has reported it.
-func (c Condition) stalledAdvice() string {
-	if c.Reason == extension.ReasonUncommitted {
-		return "Look for a missing Commit, or take a goroutine dump to see what the application waits for."
-	}
-	advice := "Take a goroutine dump to see what the handler waits for."
-	switch c.Detail {
-	case extension.DetailNoTimeout:
-		advice += " Set RunOptions.Timeout, so that a call that hangs fails and is retried."
-	case extension.DetailWithinTimeout:
-		advice += " A call that reaches its Timeout is cancelled and retried."
-	case extension.DetailPastTimeout:
-		advice += " It has outlasted its Timeout, so it ignores its context: make it return when that ends. A restart also ends the call."
-	}
-	return advice
-}
-
-func (g *Group) adviseOnUnread(c *report, p *Problem) {
-	p.Advice = "Its read loop has stopped, or all its handlers are busy. Take a goroutine dump, and restart the worker if it hangs."
-	usual := c.Cause == extension.CauseUsual
-	if cause := g.stalled[c.owner.ID]; cause != nil {
-		p.Severity, p.Command = Warning, Command("why", g.name, cause.key)
-		p.Advice = fmt.Sprintf("It is probably busy with a stalled message of %s/%d.", cause.key.Topic, cause.key.Partition)
-		usual = usual || cause.Cause == extension.CauseUsual
-	}
-	if usual {
-		p.Severity, p.Advice, p.Command = Info, usualAdvice, ""
+		f.Action = skip
 	}
 }
 
-// throttled explains a wait that the application has asked for.
-func (c Condition) throttled(of Partition, age time.Duration) Problem {
-	p := Problem{Code: "rate_limited", Severity: Info, Offset: c.Offset, Text: fmt.Sprintf("messages have waited for %v", age)}
+// judgeLimit judges a wait that the application has asked for.
+func judgeLimit(f *Finding, c *Condition, p Partition) {
 	switch {
 	case c.Cause == extension.CauseDelayed:
-		p.Code, p.Text = "delayed", c.Reason
-		p.Advice = "These messages have not failed. The handler gets them again when they are due, and the lag includes them until then."
-		return p
+		f.Code, f.Severity = Delayed, Info
 	case c.Cause == extension.CauseGathering:
-		p.Code, p.Advice = "batching", "Lower BatchOptions.Wait if the lag is too high."
-		return p
-	case of.Late:
-		p.Severity, p.Text = Warning, of.backlog()
-	}
-	switch c.Reason {
-	case extension.ReasonForwardRate:
-		p.Advice = "More forwarders cannot help, because the limit is for the whole group. Raise -rate if the lag is too high."
-	case extension.ReasonAtCapacity:
-		p.Advice = "The forwarder sends as much as the service can take; its progress line shows the limits. " +
-			"If the lag keeps growing, give the service more workers or instances, or raise its own rate limit. " +
-			"If a single request takes most of -request-timeout, raise that. If requests time out under load, lower -concurrency. " +
-			ownRateAdvice
-		if of.Late {
-			p.Code = "behind"
-		}
+		f.Code, f.Severity = Batching, Info
+	case !p.Late:
+		f.Code, f.Severity = RateLimited, Info
+	case c.AtCapacity:
+		f.Code, f.Severity, f.Backlog = Behind, Warning, p.backlog()
 	default:
-		p.Advice = "More workers cannot help, because the limit is for the whole group. Raise RateLimit if the lag is too high."
+		f.Code, f.Severity, f.Backlog = RateLimited, Warning, p.backlog()
 	}
-	return p
+}
+
+// maxRemarks is how many workers' remarks one finding has.
+const maxRemarks = 5
+
+// addRemarks considers what the owners of f's conditions say about their applications.
+func (f *Finding) addRemarks() {
+	waits := f.Conditions.Select(func(c *Condition) bool { return c.Uncommitted || c.Kind == extension.ConditionUnread })
+	owners := slices.DeleteFunc(waits.Owners(), func(m *Member) bool { return m.Hang == nil && m.StuckAfterSkip == nil && m.LastTaken == nil })
+	f.Remarking = owners[:min(len(owners), maxRemarks)]
+	for _, owner := range f.Remarking {
+		if owner.StuckAfterSkip != nil {
+			f.Severity, f.Action = Error, Action{}
+		}
+		if last := owner.LastTaken; last != nil && f.Severity != Info {
+			f.Action = Action{Peek, last.Key, last.Offset}
+		}
+	}
 }

@@ -1,130 +1,128 @@
-// Package diagnose explains what keeps a partition or a member from making progress, and what an
-// operator can do about it.
+// Package diagnose finds what keeps a partition or a member from making progress. Its rules see facts and no
+// sentences: extension.State.AllConditions reads the owners' reasons, and package explain puts findings into words.
 package diagnose
 
 import (
-	"cmp"
 	"slices"
 	"time"
 
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-// Values of Problem.Severity.
-const (
-	Error   = "error"   // lasts until an operator acts
-	Warning = "warning" // may resolve itself
-	Info    = "info"    // intended or harmless
-)
-
-// Patience is how long a message may wait before its partition counts as behind or stuck.
+// Patience is how long a message may wait before its partition has a finding.
 const Patience = 15 * time.Second
-
-// Problem is one finding. The root package documents the fields.
-type Problem struct {
-	Code, Severity        string
-	Topic                 string
-	Partition             int32
-	Client                string
-	Offset                int64
-	Text, Advice, Command string
-}
-
-// Sort puts the most severe problems first.
-func Sort(problems []Problem) {
-	slices.SortStableFunc(problems, func(a, b Problem) int { return CompareSeverity(a.Severity, b.Severity) })
-}
-
-// CompareSeverity returns a negative number if a is more severe than b.
-func CompareSeverity(a, b string) int {
-	order := []string{Error, Warning, Info}
-	return cmp.Compare(slices.Index(order, a), slices.Index(order, b))
-}
 
 // Group is a group's state at one time.
 type Group struct {
-	name    string
-	w       *lease.World
-	reports Reports
-	plan    *policy.Plan
-	now     time.Time
+	w    *lease.World
+	ext  *extension.State
+	plan *policy.Plan
+	now  time.Time
 
-	topics    map[string]subscribers
-	stalled   map[lease.InstanceID]*report // for each owner, a stalled message
-	reported  map[lease.Key][]*report      // the conditions of running owners
-	underused map[lease.InstanceID]policy.Underused
-	slow      *lease.Instance // a running member that is too slow to be given work, if any
-	workers   int             // running members with a subscription
-	drained   *lease.Instance // a running member that is drained, if any
-	manual    bool            // a running member has a manual claim
+	members      map[lease.InstanceID]*Member
+	topics       map[string]Topic // those with a subscriber
+	conditions   map[lease.Key]Conditions
+	slow         *Member // a running member that is too slow to be given work, if any
+	drained      *Member // a running member that is drained, if any
+	workers      int     // running members with a subscription
+	manual       bool    // a running member has a manual claim
+	hasForwarder bool
+	letterTopic  bool // the workers have published a dead-letter topic
 
 	unread       map[string]KafkaTopic
 	keepsOffsets bool // see SetUnread
 }
 
-// subscribers summarizes the subscriptions to one topic.
-type subscribers struct {
-	running            int
-	whole, partitioned string // the client ID of a member that claims it that way
-	greedy             string
+// Topic summarizes what is known of a topic and its subscribers.
+type Topic struct {
+	KafkaTopic
+	Name               string
+	Partitions         int32
+	Running            int    // subscribers
+	Whole, Partitioned string // the client ID of a member that claims it that way
+	greedy             bool
 }
 
 // NewGroup prepares a diagnosis. The state must not change while the result is in use.
-func NewGroup(name string, w *lease.World, reports Reports, plan *policy.Plan, now time.Time) *Group {
-	g := &Group{name: name, w: w, reports: reports, plan: plan, now: now, topics: map[string]subscribers{}}
+func NewGroup(w *lease.World, ext *extension.State, plan *policy.Plan, now time.Time) *Group {
+	g := &Group{
+		w: w, ext: ext, plan: plan, now: now, letterTopic: len(ext.Replays().LetterTopics()) > 0,
+		members: map[lease.InstanceID]*Member{}, topics: map[string]Topic{}, conditions: map[lease.Key]Conditions{},
+	}
 	for in := range w.Instances() {
-		if g.running(in) && len(in.Interests) > 0 {
-			g.workers++
-		}
-		g.manual = g.manual || g.running(in) && len(in.Pinned) > 0
-		if _, drained := reports.Drains[in.Client]; drained && g.running(in) {
-			g.drained = in
-		}
-		for _, interest := range in.Interests {
-			for _, t := range interest.Topics {
-				s := g.topics[t.Topic]
-				if g.running(in) {
-					s.running++
-				}
-				if interest.Whole {
-					s.whole = in.Client
-				} else {
-					s.partitioned = in.Client
-				}
-				if interest.Greedy {
-					s.greedy = in.Client
-				}
-				g.topics[t.Topic] = s
-			}
-		}
+		m := g.addMember(in)
+		g.addSubscriptions(m)
+		g.addConditions(m)
 	}
-	g.underused = map[lease.InstanceID]policy.Underused{}
 	for _, u := range plan.Underused() {
-		if g.underused[u.ID] = u; u.Slowness > 0 && g.running(w.Instance(u.ID)) {
-			g.slow = w.Instance(u.ID)
+		m := g.members[u.ID]
+		if m.underused, m.Slowness = true, u.Slowness; u.Slowness > 0 && m.running() {
+			g.slow = m
 		}
 	}
-	g.readConditions()
-	g.findShared()
+	g.findCommon()
 	return g
 }
 
-func (g *Group) silence(in *lease.Instance) time.Duration {
-	return g.now.Sub(time.UnixMilli(in.RenewedTime))
+func (g *Group) addSubscriptions(m *Member) {
+	for _, interest := range m.Interests {
+		for _, subscribed := range interest.Topics {
+			t := g.topics[subscribed.Topic]
+			t.Name, t.Partitions, t.greedy = subscribed.Topic, g.w.Partitions(subscribed.Topic), t.greedy || interest.Greedy
+			if m.running() {
+				t.Running++
+			}
+			if interest.Whole {
+				t.Whole = m.Client
+			} else {
+				t.Partitioned = m.Client
+			}
+			g.topics[t.Name] = t
+		}
+	}
 }
 
-func (g *Group) running(in *lease.Instance) bool {
-	return in.Status == lease.Alive && g.silence(in) <= in.TTL
+// HasCondition reports whether a partition's owner has published a condition for it.
+func (g *Group) HasCondition(k lease.Key) bool { return len(g.conditions[k]) > 0 }
+
+// Owner returns the member that owns a partition, or nil.
+func (g *Group) Owner(k lease.Key) *Member {
+	if _, l, owned := g.w.Owner(k.Topic, k.Partition); owned {
+		return g.members[l.Instance]
+	}
+	return nil
 }
 
-// IsSilent reports whether a member has missed enough heartbeats that it may have stopped.
-func IsSilent(silence, ttl time.Duration) bool { return silence > 2*ttl/5 }
+// All returns the findings of the members and of some partitions, the most severe first. One that several
+// partitions have in common is listed once. notices are those of the group's state.
+func (g *Group) All(partitions []Partition, notices []string) []*Finding {
+	var found []*Finding
+	listed := map[*Finding]bool{}
+	for _, p := range partitions {
+		for _, f := range g.partition(p, true) {
+			if !listed[f] {
+				listed[f], found = true, append(found, f)
+			}
+		}
+	}
+	shareBacklogs(found)
+	return g.complete(append(g.ofMembers(notices), found...))
+}
 
-func (g *Group) silent(in *lease.Instance) bool { return IsSilent(g.silence(in), in.TTL) }
+// One is like All for one partition and its owner, but names the partition's own message where it can.
+func (g *Group) One(p Partition, client string, notices []string) []*Finding {
+	ofOwner := slices.DeleteFunc(g.ofMembers(notices), func(f *Finding) bool { return f.Member != nil && f.Member.Client != client })
+	return g.complete(append(g.partition(p, false), ofOwner...))
+}
 
-// leaseLeft returns how long a member's lease lasts without another heartbeat.
-func (g *Group) leaseLeft(in *lease.Instance) time.Duration { return seconds(in.TTL - g.silence(in)) }
-
-// seconds rounds a duration for display.
-func seconds(d time.Duration) time.Duration { return max(d, 0).Round(time.Second) }
+func (g *Group) complete(found []*Finding) []*Finding {
+	if g.hasForwarder {
+		for _, f := range found {
+			g.considerForwarders(f)
+		}
+	}
+	slices.SortStableFunc(found, func(a, b *Finding) int { return CompareSeverity(a.Severity, b.Severity) })
+	return found
+}

@@ -1,8 +1,10 @@
 package diagnose
 
 import (
-	"cmp"
-	"os/exec"
+	"fmt"
+	"os"
+	"regexp"
+	"strings"
 	"testing"
 	"time"
 
@@ -11,66 +13,42 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
-	"github.com/kafka-marshal/marshal/internal/protocol/policy"
+	"github.com/kafka-marshal/marshal/internal/window"
 )
 
-var (
-	first  = lease.Key{Topic: "orders", Partition: 0} // the partition that is diagnosed
-	second = lease.Key{Topic: "orders", Partition: 1}
-	whole  = lease.Key{Topic: "orders", Partition: lease.WholeTopic}
-)
-
-// groupBuilder builds the state of a group from coordination records.
-type groupBuilder struct {
-	Partition
-	Reports
-	w   *lease.World
-	now time.Time
-	ext extension.State
+// verdict is what a rule has decided.
+type verdict struct {
+	Severity string
+	Code     Code
+	Case     Case
+	Verb     Verb
 }
 
-func (s *groupBuilder) write(id lease.InstanceID, r lease.Record) {
-	r.Offset, r.Timestamp, r.Version, r.Instance = s.w.Last()+1, s.now.UnixMilli(), lease.WireVersion, id
-	r.Seq = cmp.Or(r.Seq, uint64(r.Offset)+1)
-	s.ext.Apply(s.w, &r, s.w.Apply(&r, nil))
-}
-
-func (s *groupBuilder) join(client string, interest lease.Interest, keys ...lease.Key) lease.InstanceID {
-	if interest.Topics == nil {
-		interest.Topics = []lease.TopicInterest{{Topic: "orders", Partitions: 2}}
+func verdicts(found []*Finding) (all []verdict) {
+	for _, f := range found {
+		all = append(all, verdict{f.Severity, f.Code, f.Case, f.Action.Verb})
 	}
-	id := lease.InstanceID{byte(s.w.Last() + 2)}
-	s.write(id, lease.Record{Kind: lease.KindJoin, Seq: 1, Join: lease.Join{
-		Client: client, Host: "host", TTL: 10 * time.Second, MaxVersion: extension.Level, Interests: []lease.Interest{interest},
-	}})
-	s.write(id, lease.Record{Kind: lease.KindClaim, Claim: lease.Claim{Keys: keys}})
-	return id
+	return all
 }
 
-func (s *groupBuilder) owner() lease.InstanceID { return s.join("a", lease.Interest{}, first, second) }
-
-func (s *groupBuilder) heartbeat(id lease.InstanceID, inFlight int64) {
-	s.write(id, lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{Load: lease.Load{InFlight: inFlight}}})
+func only(severity string, code Code, c Case, verb Verb) []verdict {
+	return []verdict{{severity, code, c, verb}}
 }
 
-func (s *groupBuilder) wait(seconds time.Duration) { s.now = s.now.Add(seconds * time.Second) }
-
-func (s *groupBuilder) pause(k lease.Key) {
-	s.Pauses = map[lease.Key]Request{k: {"ops", "outage", s.now}}
-}
-
-func (s *groupBuilder) drain() { s.Drains = map[string]Request{"a": {By: "ops", Since: s.now}} }
-
-func reporting(kind, reason string) func(*groupBuilder) {
-	return func(s *groupBuilder) {
-		s.owner()
-		s.Late = true
-		s.Conditions = map[lease.Key]Condition{first: {Kind: kind, Reason: reason, Offset: 7, Since: s.now.Add(-time.Minute), Attempts: 3}}
+func TestManualListsExactlyTheCodes(t *testing.T) {
+	matches := func(path, from, to, pattern string) (names []string) {
+		text, err := os.ReadFile(path)
+		require.NoError(t, err)
+		_, part, _ := strings.Cut(string(text), from)
+		part, _, _ = strings.Cut(part, to)
+		for _, cell := range regexp.MustCompile(pattern).FindAllStringSubmatch(part, -1) {
+			names = append(names, regexp.MustCompile(`[a-z_]+`).FindAllString(cell[1], -1)...)
+		}
+		require.NotEmpty(t, names, path)
+		return names
 	}
-}
-
-func subscription(topic string, partitions int32) lease.Interest {
-	return lease.Interest{Topics: []lease.TopicInterest{{Topic: topic, Partitions: partitions}}}
+	assert.ElementsMatch(t, matches("codes.go", "var (", "\n)", `Code\{(".*")\}`),
+		matches("../../../docs/operations.md", "\n## What the codes mean", "\n## ", "(?m)^\\| (`[^|]*)"))
 }
 
 func TestTotalLagIsUnknownIfAPartitionsOffsetIsUnknown(t *testing.T) {
@@ -80,26 +58,74 @@ func TestTotalLagIsUnknownIfAPartitionsOffsetIsUnknown(t *testing.T) {
 	}
 }
 
-func TestFlagOfASuggestedCommandIsQuotedForAShell(t *testing.T) {
-	assert.Equal(t, " -group=-n", Flag("group", "-n"))
-	if _, err := exec.LookPath("bash"); err != nil {
-		t.Skip("bash is not installed")
-	}
-	for _, value := range []string{"plain", "", "a b", "it's", `\'`, "$(echo x)", "`echo x`", "a;b", "*", "~", "né", "a\n", "\x1b[2J'1", "\xff"} {
-		flag := Flag("group", value)
-		assert.NotRegexp(t, `[[:cntrl:]]`, flag)
-		out, err := exec.Command("bash", "-c", "printf '<%s>'"+flag).Output()
-		require.NoError(t, err, flag)
-		assert.Equal(t, "<-group><"+value+">", string(out))
+func TestFindingsOfMembersAndOwners(t *testing.T) {
+	plain := lease.Interest{}
+	for name, c := range map[string]struct {
+		build func(*groupBuilder)
+		want  []verdict
+	}{
+		"healthy":          {func(s *groupBuilder) { s.owner() }, nil},
+		"no member":        {func(s *groupBuilder) {}, only(Error, NoWorkers, Plain, 0)},
+		"another topic":    {func(s *groupBuilder) { s.join("a", subscription("x", 1), lease.Key{Topic: "x"}) }, only(Warning, NoSubscriber, Plain, 0)},
+		"a missing topic":  {func(s *groupBuilder) { s.join("a", subscription("orders", 0), lease.Key{Topic: "x"}) }, only(Error, TopicMissing, Plain, 0)},
+		"a new partition":  {func(s *groupBuilder) { s.owner(); s.Key.Partition = 2 }, only(Info, PartitionUnknown, Plain, 0)},
+		"a free partition": {func(s *groupBuilder) { s.join("a", plain, second) }, only(Warning, ClaimPending, Plain, 0)},
+		"MaximumClaims":    {func(s *groupBuilder) { s.join("a", lease.Interest{Max: 1}, second) }, only(Error, MaximumClaims, Plain, 0)},
+		"a silent owner":   {func(s *groupBuilder) { s.owner(); s.wait(6) }, only(Warning, OwnerSilent, Plain, 0)},
+		"a dead owner":     {func(s *groupBuilder) { s.owner(); s.wait(11) }, only(Error, OwnerDead, Plain, 0)},
+		"a restart":        {func(s *groupBuilder) { s.owner(); s.join("a", plain) }, only(Warning, AwaitingLease, Restarted, 0)},
+		"one ID, twice":    {func(s *groupBuilder) { a := s.owner(); s.join("a", plain); s.heartbeat(a, 0) }, only(Error, DuplicateClient, Plain, 0)},
+		"mixed claims":     {func(s *groupBuilder) { s.owner(); s.join("b", lease.Interest{Whole: true}) }, only(Error, MixedClaims, Plain, 0)},
+		"a newcomer":       {func(s *groupBuilder) { s.owner(); s.join("b", plain) }, only(Info, IdleMember, AwaitsHandover, 0)},
+		"no topic":         {func(s *groupBuilder) { s.owner(); s.join("b", subscription("x", 0)) }, only(Info, IdleMember, NoTopic, 0)},
+		"a pause":          {func(s *groupBuilder) { s.owner(); s.Late = true; s.pause(whole) }, only(Info, Paused, Plain, Resume)},
+		"a drain":          {func(s *groupBuilder) { s.owner(); s.drain() }, only(Info, Drained, Plain, Undrain)},
+		"a skipped message": {func(s *groupBuilder) {
+			s.publish(s.owner(), extension.Condition{Kind: extension.ConditionRetrying})
+			s.direct(extension.Control{Kind: extension.Skip, Key: first, Offset: 7, By: "ops"}.Directive())
+		}, nil},
+		"late, and passed back": {func(s *groupBuilder) {
+			s.Late = true
+			s.publish(s.owner(), extension.Condition{Kind: extension.ConditionPassedBack})
+		}, []verdict{{Warning, Behind, Plain, 0}, {Warning, PassedBack, Plain, 0}}},
+	} {
+		s := newBuilder()
+		c.build(s)
+		assert.Equal(t, c.want, verdicts(s.group().All([]Partition{s.Partition}, nil)), name)
 	}
 }
 
-func TestPartitionPassedBackToItsOwnerIsAlsoReportedAsBehind(t *testing.T) {
-	s := &groupBuilder{Partition: Partition{Key: first, Next: 5, End: 100}, w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0)}
-	reporting("passed_back", "")(s)
-	var codes []string
-	for _, p := range NewGroup("g", s.w, s.Reports, policy.Compute(s.w), s.now).Partition(s.Partition) {
-		codes = append(codes, p.Code)
+func TestEveryKindOfConditionHasAFinding(t *testing.T) {
+	for kind := extension.ConditionKind(1); kind.String() != ""; kind++ {
+		s := newBuilder()
+		s.publish(s.owner(), extension.Condition{Kind: kind})
+		found := s.group().One(s.Partition, "a", nil)
+		require.Len(t, found, 1, kind)
+		assert.NotZero(t, found[0].Code, kind)
 	}
-	assert.Equal(t, []string{"behind", "passed_back"}, codes)
+}
+
+func TestCrashLoopIsFoundOnlyAfterRepeatedRecentCrashes(t *testing.T) {
+	suspects, alone := extension.CrashReport{Running: window.Range{From: 8, To: 16}}, extension.CrashReport{Alone: true, Offset: 9}
+	for name, c := range map[string]struct {
+		build func(*groupBuilder)
+		want  string // the severity and the offset
+	}{
+		"one crash":     {func(s *groupBuilder) {}, ""},
+		"caught up":     {func(s *groupBuilder) { s.crash(); s.End = 5 }, ""},
+		"long ago":      {func(s *groupBuilder) { s.crash(); s.wait(time.Hour / time.Second) }, ""},
+		"no MaxCrashes": {func(s *groupBuilder) { s.crash() }, "error 5"},
+		"suspects":      {func(s *groupBuilder) { s.crash(suspects) }, "warning 5"},
+		"blamed":        {func(s *groupBuilder) { s.crash(suspects); s.crash(alone) }, "warning 9"},
+	} {
+		s, got := newBuilder(), ""
+		s.crash()
+		c.build(s)
+		s.owner()
+		for _, f := range s.group().One(s.Partition, "a", nil) {
+			assert.Equal(t, CrashLoop, f.Code, name)
+			got += fmt.Sprint(f.Severity, " ", f.Offset)
+		}
+		assert.Equal(t, c.want, got, name)
+	}
 }

@@ -63,21 +63,3 @@ func (g *Group) Dropped(topic string) bool {
 	t := g.unread[topic]
 	return t.Gone || t.Offsets == StoredNone && (g.Active() || g.keepsOffsets)
 }
-
-// noSubscriber reports a partition whose topic no member of an active group subscribes to.
-func (g *Group) noSubscriber(topic string) Problem {
-	p := Problem{
-		Code: "no_subscriber", Severity: Warning, Text: "no owner: no member subscribes to the topic",
-		Advice: "If the group should still consume the topic, start a worker that subscribes to it.",
-	}
-	t, asked := g.unread[topic]
-	if !asked {
-		return p
-	}
-	if t.Failure != "" {
-		p.Text += ", and it is unknown whether Kafka still has the group's offsets for it: " + t.Failure
-	}
-	p.Advice += " Otherwise delete the group's offsets for it in Kafka. The topic then no longer counts in the lag and the problems."
-	p.Command = kafkaGroupsTool + " --delete-offsets" + Flag("-group", g.name) + Flag("-topic", topic)
-	return p
-}

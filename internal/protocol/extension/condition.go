@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/kafka-marshal/marshal/internal/forwarding"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -37,33 +36,6 @@ const (
 	ConditionThrottled
 	ConditionPassedBack
 )
-
-// The reasons of a ConditionNotStarted that is due to the application's hooks.
-const (
-	ReasonHookRunning = "OnAssigned has not returned"
-	ReasonHookOfSet   = "OnAssigned has not returned for all co-partitioned topics"
-	ReasonHookFailing = "OnAssigned keeps failing"
-	ReasonHookBlocked = "a hook of the previous claim has not returned"
-)
-
-// The reasons of a ConditionStalled, with and without Run.
-const (
-	ReasonHandlerRunning = "the handler has not returned"
-	ReasonUncommitted    = "the message was delivered and is not committed"
-)
-
-// The reasons of a ConditionThrottled that "marshal forward" reports. Readers choose their advice by them.
-const (
-	ReasonAtCapacity  = "the service is at its capacity"
-	ReasonForwardRate = "the forwarder has reached its share of -rate"
-)
-
-// batchPrefix begins the text of a condition whose message only stands for a batch. At feature level 5 it is
-// the only sign of that, so it is also written and read beside the flag.
-const batchPrefix = "it is one of a batch, for which "
-
-// lettersSuffix ends the text of a condition with Letters, for readers that do not know that count.
-const lettersSuffix = "; recent dead letters had the same error"
 
 // SameLetters describes a positive value of Condition.Letters.
 func SameLetters(n int) string {
@@ -150,7 +122,7 @@ type Condition struct {
 	Full              bool
 	Batch             bool // the message only stands for a batch, or for several uncommitted ones, any of which may be at fault
 	Reason            string
-	Fault             forwarding.Fault // that a forwarder's reason names; only State.Conditions sets it
+	Facts             // only State.AllConditions sets them
 	Cause             Cause
 	PerHour           int // dead letters
 	Percent           int // of the worker's messages that are dead letters, or of the waiting ones that have the hot key
@@ -254,7 +226,12 @@ func (s *State) AllConditions(w *lease.World, id lease.InstanceID) (conditions [
 		return nil, 0
 	}
 	conditions, omitted = DecodeConditions(s.conditions[id].body)
-	s.rewordForForwarder(id, conditions)
+	ofForwarder := s.isForwarder(id, conditions)
+	for i := range conditions {
+		if conditions[i].Facts = conditions[i].read(); ofForwarder {
+			conditions[i].restateForForwarder()
+		}
+	}
 	conditions = slices.DeleteFunc(conditions, func(c Condition) bool {
 		_, l, _ := w.Owner(c.Key.Topic, c.Key.Partition)
 		p, _ := w.Progress(c.Key.Topic, c.Key.Partition)

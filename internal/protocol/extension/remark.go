@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -28,7 +27,7 @@ type Remark struct {
 type RemarkKind string
 
 // The kinds. They read like sentences, but they are wire values: users' coordination topics hold them, and other
-// releases match them byte for byte. Never reword one, or batchSuffix. To change what is displayed, edit Remark.Text.
+// releases match them byte for byte. Never reword one. To change what is displayed, edit Remark.Text.
 const (
 	// LastTaken names the message that the application took last. Its loop may hang on that message, or
 	// in something that it does for all the uncommitted ones.
@@ -44,10 +43,7 @@ const (
 	MayHang = Hung + ", but may be waiting"
 )
 
-const (
-	remarkEpoch = math.MaxInt64
-	batchSuffix = ", in a batch up to offset %d"
-)
+const remarkEpoch = math.MaxInt64
 
 // Condition returns the entry that stands for r in a report.
 func (r Remark) Condition() Condition {
@@ -66,14 +62,8 @@ func (c Condition) IsRemark() bool { return c.Epoch == remarkEpoch }
 
 // Remark returns the remark that c stands for. It returns false if there is none, or if its kind is unknown.
 func (c Condition) Remark() (Remark, bool) {
-	for _, kind := range []RemarkKind{LastTaken, LastOverdue, StuckAfterSkip, MayHang, Hung} {
-		if rest, found := strings.CutPrefix(c.Reason, string(kind)); found && c.IsRemark() {
-			r := Remark{Kind: kind, Key: c.Key, Offset: c.Offset, Last: c.Offset, Uncommitted: c.Failing, Since: time.UnixMilli(c.Since)}
-			_, _ = fmt.Sscanf(rest, batchSuffix, &r.Last) // only a batch has it
-			return r, true
-		}
-	}
-	return Remark{}, false
+	f := c.read()
+	return Remark{Kind: f.remark, Key: c.Key, Offset: c.Offset, Last: f.remarkLast, Uncommitted: c.Failing, Since: time.UnixMilli(c.Since)}, f.remark != ""
 }
 
 // Remarks returns what a member reports about its application.

@@ -11,6 +11,7 @@ import (
 	"github.com/IBM/sarama"
 
 	"github.com/kafka-marshal/marshal/internal/kafka"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 )
 
 var errCoordination = errors.New("only Marshal may write to it")
@@ -92,36 +93,36 @@ func (f Failure) describe(fallback string) string {
 	}
 	text := cmp.Or(f.problem(), fallback)
 	if f.Topic != "" {
-		text += " (topic " + f.Topic + ")"
+		text += extension.BeforeTopic + f.Topic + ")"
 	}
 	return text
 }
 
 func (f Failure) problem() string {
 	if e, ok := errors.AsType[*kafka.SizeError](f.Err); ok {
-		return fmt.Sprintf("an output is too large; raise %s of its topic above %d", e.Setting, e.Enough)
+		return fmt.Sprint(extension.OutputTooLarge, "; raise ", e.Setting, extension.BeforeSize, e.Enough)
 	}
 	switch err := f.Err; {
 	case err == errCoordination:
 		return "an output is addressed to the coordination topic; correct the handler"
 	case err == ErrNoRoom:
-		return "the checkpoint is full; finish or skip the earlier messages"
+		return extension.CheckpointFull + "; finish or skip the earlier messages"
 	case errors.Is(err, ErrTooSlow) && f.Refused:
-		return "the outputs take too long to write for any transaction; emit less, or raise the producer_byte_rate quota"
+		return extension.OutputsTooSlow + " for any transaction; emit less, or raise the producer_byte_rate quota"
 	case errors.Is(err, ErrTooSlow):
-		return "the outputs take too long to write for an ordinary transaction, so they get a long one of their own"
+		return extension.OutputsTooSlow + " for an ordinary transaction, so they get a long one of their own"
 	case errors.Is(err, kafka.ErrPartitioner):
-		return "the Partitioner has failed on an output; see the owner's log"
+		return extension.PartitionerFailed + " on an output; see the owner's log"
 	case missing(err):
 		return "the topic of an output is missing; create it or correct the handler"
 	case errors.Is(err, kafka.ErrTopicAuthorization):
 		return "the topic of an output is forbidden or missing; grant the Write ACL on it"
 	case errors.Is(err, kafka.ErrRequestTooLarge):
-		return "an output is too large; the broker closes the connection on a request of its size"
+		return extension.OutputTooLarge + "; the broker closes the connection on a request of its size"
 	case errors.Is(err, kafka.ErrTooLarge):
-		return "an output is too large; raise max.message.bytes of its topic"
+		return extension.OutputTooLarge + "; raise max.message.bytes of its topic"
 	case errors.Is(err, sarama.ErrInvalidRecord), errors.Is(err, sarama.ErrInvalidMessage):
-		return "an output is rejected as invalid; a compacted topic needs a key"
+		return extension.OutputInvalid + "; a compacted topic needs a key"
 	case errors.Is(err, sarama.ErrInvalidTopic):
 		return "an output is addressed to a topic that clients may not write to; correct the handler"
 	case errors.Is(err, kafka.ErrAuthentication):

@@ -1,9 +1,8 @@
-package diagnose
+package explain
 
 import (
 	"fmt"
 	"maps"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -11,47 +10,31 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
+	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/forwarding"
 	"github.com/kafka-marshal/marshal/internal/forwarding/forwardingtest"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
-	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-var asForwarder = lease.Interest{Options: lease.Forwarder}
-
-func newForwarderGroup() *groupBuilder {
-	return &groupBuilder{
-		w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1_700_000_000, 0),
-		Partition: Partition{Next: 7, End: 100},
-	}
-}
-
-// publishes makes a member report a condition, such as a retry or a stall, for the message at offset 7
-// in each of the given partitions. It does so through a real coordination record.
+// publishes makes a member report a condition for the message at offset 7 in each of the given partitions.
 func (s *groupBuilder) publishes(id lease.InstanceID, c extension.Condition, keys ...lease.Key) {
 	var all []extension.Condition
-	for _, k := range keys {
-		_, l, _ := s.w.Owner(k.Topic, k.Partition)
-		c.Key, c.Epoch, c.Offset, c.Since = k, l.Epoch, 7, s.now.Add(-time.Minute).UnixMilli()
+	for _, c.Key = range keys {
+		c.Offset = 7
 		all = append(all, c)
 	}
-	var publisher extension.ConditionPublisher
-	d, _ := publisher.Next(&s.ext, id, extension.NewConditionReport(all), time.Hour)
-	s.write(id, lease.Record{Kind: lease.KindDirective, Directive: d})
+	s.publish(id, all...)
 }
 
 // diagnosis returns the problems of both partitions and of the members, one on each line.
 func (s *groupBuilder) diagnosis() string {
-	s.Conditions = map[lease.Key]Condition{}
-	s.AddConditions(s.w, &s.ext)
-	g := NewGroup("billing", s.w, s.Reports, new(policy.Planner).PlanWith(s.w, &s.ext), s.now)
-	partitions := []Partition{s.Partition, s.Partition}
+	partitions := []diagnose.Partition{s.Partition, s.Partition}
 	partitions[0].Key, partitions[1].Key = first, second
 	var text strings.Builder
-	for _, p := range g.ForForwarders(append(g.Members(), g.Partitions(partitions)...)) {
+	for _, f := range s.group().All(partitions, nil) {
+		p := Finding(f, "billing", s.now)
 		fmt.Fprintf(&text, "%s %s: %s. %s\n", p.Severity, p.Code, p.Text, p.Advice)
 	}
 	return text.String()
@@ -77,7 +60,7 @@ func forwarderConditions() (all []extension.Condition) {
 		}
 	}
 	causes := []extension.Cause{extension.CauseNone, extension.CauseOutage, extension.CauseUnproven}
-	for _, class := range []string{"a timeout", forwarding.Fault{Kind: forwarding.Rejection, Status: "400 Bad Request"}.Class()} {
+	for _, class := range []string{"a timeout", extension.FaultClass(forwarding.Fault{Kind: forwarding.Rejection, Status: "400 Bad Request"})} {
 		reason := failedWith + class
 		add(extension.ConditionRetrying, reason, causes...)
 		add(extension.ConditionRetrying, reason+withRetryAfter, extension.CausePostponed, extension.CauseUnavailable)
@@ -150,12 +133,7 @@ func forwarderSituations() []func(*groupBuilder) {
 		func(s *groupBuilder) { s.join("a", of("orders", 0)) },
 		func(s *groupBuilder) { s.join("a", of("orders", 1), first) },
 		func(s *groupBuilder) { s.join("a", of("bills", 1)) },
-		func(s *groupBuilder) {
-			owner(s)
-			s.Crashes = func(lease.Key) (extension.Crashes, bool) {
-				return extension.Crashes{Count: 3, At: s.now.UnixMilli()}, true
-			}
-		},
+		func(s *groupBuilder) { s.crash(); s.crash(); owner(s) },
 	}
 }
 
@@ -169,7 +147,7 @@ func TestDiagnosisOfAForwarderUsesNoTermsOfTheGoLibrary(t *testing.T) {
 	lines, digits := map[string]bool{}, regexp.MustCompile(`\d+`)
 	for _, arrange := range situations {
 		for _, late := range []bool{false, true} {
-			s := newForwarderGroup()
+			s := newBuilder()
 			s.Late = late
 			arrange(s)
 			for line := range strings.Lines(digits.ReplaceAllString(s.diagnosis(), "0")) {
@@ -187,18 +165,13 @@ func TestDiagnosisOfAForwarderUsesNoTermsOfTheGoLibrary(t *testing.T) {
 		"notice", "hung_member", // these need a library worker
 		"dead_letters_expiring", // package deadletters finds this in the topic's settings
 	}
-	manual, err := os.ReadFile("../../../docs/operations.md")
-	require.NoError(t, err)
-	_, codes, _ := strings.Cut(string(manual), "| Code |")
-	rows := regexp.MustCompile("(?m)^\\| `([a-z_]+)`").FindAllStringSubmatch(strings.Split(codes, "\n## ")[0], -1)
-	require.Greater(t, len(rows), 30)
-	for _, row := range rows {
-		assert.True(t, strings.Contains(diagnosis, " "+row[1]+": ") || slices.Contains(neverDiagnosed, row[1]), "no situation has the code %s", row[1])
+	for _, code := range documentedCodes(t) {
+		assert.True(t, strings.Contains(diagnosis, " "+code+": ") || slices.Contains(neverDiagnosed, code), "no situation has the code %s", code)
 	}
 }
 
 func TestMixedGroupAdvisesForwardersAndLibraryWorkersInTheirOwnTerms(t *testing.T) {
-	s := newForwarderGroup()
+	s := newBuilder()
 	a, b := s.join("a", asForwarder, first), s.join("b", lease.Interest{}, second)
 	s.Late = true
 	assert.Regexp(t, `\Awarning behind: .*the service.*\nwarning behind: .*the handler.*\n\z`, s.diagnosis())
@@ -214,9 +187,9 @@ func TestMixedGroupAdvisesForwardersAndLibraryWorkersInTheirOwnTerms(t *testing.
 }
 
 func TestAdviceOnDeadLettersFitsTheForwardersFlags(t *testing.T) {
-	s := newForwarderGroup()
+	s := newBuilder()
 	letters := extension.Condition{Kind: extension.ConditionDeadLettering, PerHour: 600, Percent: 90, Detail: extension.DetailAttempts}
-	letters.Reason = failedWith + forwarding.Fault{Kind: forwarding.ErrorStatus, Status: "500 Internal Server Error"}.Class()
+	letters.Reason = failedWith + extension.FaultClass(forwarding.Fault{Kind: forwarding.ErrorStatus, Status: "500 Internal Server Error"})
 	s.publishes(s.join("a", asForwarder, first, second), letters, first)
 	assert.Regexp(t, `\Aerror dead_lettering: .*answered 500.*With -max-attempts 0.*pause the topic`, s.diagnosis())
 	s.pause(first)
@@ -234,8 +207,8 @@ func TestEachKindOfFailedHTTPRequestHasItsOwnAdvice(t *testing.T) {
 		{Kind: forwarding.EncodedReply}:              "Turn compression off",
 		{Kind: forwarding.ReplyTooLarge}:             "Make the service's reply smaller",
 	} {
-		s := newForwarderGroup()
-		retrying := extension.Condition{Kind: extension.ConditionRetrying, Attempts: 3, Failing: 1, Reason: failedWith + fault.Class()}
+		s := newBuilder()
+		retrying := extension.Condition{Kind: extension.ConditionRetrying, Attempts: 3, Failing: 1, Reason: failedWith + extension.FaultClass(fault)}
 		s.publishes(s.join("a", asForwarder, first, second), retrying, first)
 		diagnosis := s.diagnosis()
 		assert.Contains(t, diagnosis, fault.String())
@@ -246,11 +219,11 @@ func TestEachKindOfFailedHTTPRequestHasItsOwnAdvice(t *testing.T) {
 
 // A drained forwarder has no subscription to carry its option, but keeps the partitions that have no successor.
 func TestForwarderWithoutItsOptionIsRecognizedByItsErrors(t *testing.T) {
-	s := newForwarderGroup()
+	s := newBuilder()
 	fault := forwarding.Fault{Kind: forwarding.WrongURLOrCredential, Status: "401 Unauthorized"}
 	s.publishes(s.owner(), extension.Condition{
 		Kind: extension.ConditionRetrying, Cause: extension.CausePostponed, Failing: 20,
-		Reason: failedWith + fault.Class() + withRetryAfter,
+		Reason: failedWith + extension.FaultClass(fault) + withRetryAfter,
 	}, first, second)
 	assert.Regexp(t, `\Aerror postponed: the service answered 401 Unauthorized.* in 2 partitions on a\. .*-header-file.*\n\z`, s.diagnosis())
 	assert.Empty(t, forwardingtest.LibraryWords(s.diagnosis()))

@@ -1,10 +1,8 @@
-package diagnose
+package explain
 
 import (
-	"cmp"
 	"fmt"
 	"os"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -13,37 +11,29 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
-	"github.com/kafka-marshal/marshal/internal/protocol/policy"
 )
 
-// published makes the owner of both partitions report conditions, through a real coordination record.
-// Each condition has lasted a minute, and applies to the first partition unless it names another.
+// published makes the owner of both partitions report conditions that have lasted a minute.
 func published(conditions ...extension.Condition) func(*groupBuilder) {
+	return func(s *groupBuilder) { s.publish(s.owner(), conditions...) }
+}
+
+// reporting is like published, for a partition that is late.
+func reporting(kind extension.ConditionKind, reason string, others ...extension.Condition) func(*groupBuilder) {
 	return func(s *groupBuilder) {
-		id, seen := s.owner(), map[lease.Key]bool{}
-		var all []extension.Condition
-		for i, c := range conditions {
-			c.Key = cmp.Or(c.Key, first)
-			_, l, _ := s.w.Owner(c.Key.Topic, c.Key.Partition)
-			c.Epoch, c.Offset, c.Since, c.Further = l.Epoch, int64(7+i), s.now.Add(-time.Minute).UnixMilli(), seen[c.Key]
-			all, seen[c.Key] = append(all, c), true
-		}
-		d, _ := new(extension.ConditionPublisher).Next(&s.ext, id, extension.NewConditionReport(all), time.Hour)
-		s.write(id, lease.Record{Kind: lease.KindDirective, Directive: d})
-		s.Conditions = map[lease.Key]Condition{}
-		s.AddConditions(s.w, &s.ext)
+		s.Late = true
+		published(append([]extension.Condition{{Kind: kind, Reason: reason, Attempts: 3}}, others...)...)(s)
 	}
 }
 
 // remarking is like published, and adds what the owner says about its application.
 func remarking(kind extension.RemarkKind, conditions ...extension.Condition) func(*groupBuilder) {
 	return func(s *groupBuilder) {
-		published(conditions...)(s)
-		for id := range s.Remarks {
-			s.Remarks[id] = []extension.Remark{{Kind: kind, Key: second, Offset: 18, Uncommitted: 5, Since: s.now.Add(-40 * time.Second)}}
-		}
+		remark := extension.Remark{Kind: kind, Key: second, Offset: 18, Uncommitted: 5, Since: s.now.Add(-40 * time.Second)}
+		published(append(conditions, remark.Condition())...)(s)
 	}
 }
 
@@ -144,7 +134,7 @@ func situations() []situation {
 		{"silent or suspended", func(s *groupBuilder) { s.owner(); s.wait(6) }, `
 			warning owner_silent: a has sent no heartbeat for 6s; its lease expires in 4s
 			No other worker is running that could take over then. If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log. If its silence does not grow when you ask again, compare the clocks: this machine's may be ahead of the broker's.`},
-		{"dead and alone, with an old report", func(s *groupBuilder) { reporting("stalled", "")(s); s.wait(11) }, `
+		{"dead and alone, with an old report", func(s *groupBuilder) { reporting(extension.ConditionStalled, "")(s); s.wait(11) }, `
 			error owner_dead: the lease of a has expired: its last heartbeat was 11s ago
 			Start a worker: none is running that could take over. If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log. If its silence does not grow when you ask again, compare the clocks: this machine's may be ahead of the broker's.`},
 		{"dead with a peer", func(s *groupBuilder) { s.join("a", plain, first); s.wait(11); s.join("b", plain, second) }, `
@@ -173,10 +163,10 @@ func situations() []situation {
 		}, `
 			error stuck: the committed offset has been 5 for at least 2m0s, and a has messages in flight
 			The application has probably not committed that message. Look for a hung handler or a missing Commit.`},
-		{"stuck with no message in flight", func(s *groupBuilder) { s.owner(); s.Late, s.Unchanged = true, Patience }, `
+		{"stuck with no message in flight", func(s *groupBuilder) { s.owner(); s.Late, s.Unchanged = true, diagnose.Patience }, `
 			error stuck: the committed offset has been 5 for at least 15s, and a has no message in flight
 			The application may have stopped reading, or an open transaction holds it back. Look for PartitionPaused, PartitionFailed or HandOutSuspended in the owner's log. If the owner's other partitions advance, this one may only be waiting for its turn. In that case, add workers or make the handler faster.`},
-		{"stalled", reporting("stalled", extension.ReasonUncommitted), `
+		{"stalled", reporting(extension.ConditionStalled, extension.ReasonUncommitted), `
 			error stalled: offset 7 was delivered and has been unfinished for 1m0s: the message was delivered and is not committed
 			Look for a missing Commit, or take a goroutine dump to see what the application waits for. If the message may stay unprocessed, skip it.
 			marshal skip -group 'my group' -topic orders -partition 0 -offset 7`},
@@ -187,58 +177,57 @@ func situations() []situation {
 		{"hung member", remarking(extension.Hung), `
 			warning hung_member: a hangs: offset 18 of orders/1, delivered 40s ago, timed out, and the application has not polled since
 			While it hangs, it cannot take over from another member. Take a goroutine dump, and restart the worker if it is stuck, as a liveness probe on LivenessHandler would.`},
-		{"retrying", reporting("retrying", ""), `
+		{"retrying", reporting(extension.ConditionRetrying, ""), `
 			error retrying: offset 7 has been retried for 1m0s (attempt 3)
 			The owner's log has the error. If the message may stay unprocessed, skip it.
 			marshal skip -group 'my group' -topic orders -partition 0 -offset 7`},
-		{"blocked", reporting("blocked", ""), `
+		{"blocked", reporting(extension.ConditionBlocked, ""), `
 			error blocked: Run gave up on offset 7, which has been unfinished for 1m0s
 			The owner's log has the error. To set such a message aside, repair the cause that keeps it from becoming a dead letter. If the message may stay unprocessed, skip it.
 			marshal skip -group 'my group' -topic orders -partition 0 -offset 7`},
-		{"unread", reporting("unread", ""), `
+		{"unread", reporting(extension.ConditionUnread, ""), `
 			error unread: messages are ready, but the application has taken none for 1m0s
 			Its read loop has stopped, or all its handlers are busy. Take a goroutine dump, and restart the worker if it hangs.`},
-		{"unread behind a stall", func(s *groupBuilder) {
-			reporting("unread", "")(s)
-			s.Conditions[second] = Condition{Kind: "stalled", Offset: 9, Since: s.now.Add(-time.Minute)}
-		}, `
-			warning unread: messages are ready, but the application has taken none for 1m0s
-			It is probably busy with a stalled message of orders/1.
-			marshal why -group 'my group' -topic orders -partition 1
+		{"unread behind a stall", reporting(extension.ConditionUnread, "", extension.Condition{Key: second, Kind: extension.ConditionStalled, Offset: 9}), `
 			error stalled: offset 9 was delivered and has been unfinished for 1m0s
 			Take a goroutine dump to see what the handler waits for. If the message may stay unprocessed, skip it.
-			marshal skip -group 'my group' -topic orders -partition 1 -offset 9`},
-		{"unread during a flush", func(s *groupBuilder) {
-			reporting("unread", "")(s)
-			s.Conditions[second] = Condition{Kind: "stalled", Offset: 9, Since: s.now.Add(-time.Minute), Cause: extension.CauseUsual}
-		}, `
+			marshal skip -group 'my group' -topic orders -partition 1 -offset 9
+			warning unread: messages are ready, but the application has taken none for 1m0s
+			It is probably busy with a stalled message of orders/1.
+			marshal why -group 'my group' -topic orders -partition 1`},
+		{"unread during a flush", reporting(extension.ConditionUnread, "", extension.Condition{Key: second, Kind: extension.ConditionStalled, Offset: 9, Cause: extension.CauseUsual}), `
 			info unread: messages are ready, but the application has taken none for 1m0s
 			This is normal if the application commits in batches or has slow handlers. It becomes an error after StallTimeout or, without that option, once it is unusually long and over a minute.
 			info stalled: offset 9 was delivered and has been unfinished for 1m0s
 			This is normal if the application commits in batches or has slow handlers. It becomes an error after StallTimeout or, without that option, once it is unusually long and over a minute.`},
-		{"not started", reporting("not_started", "no coordinator"), `
+		{"not started", reporting(extension.ConditionNotStarted, "no coordinator"), `
 			warning not_started: reading has not started after 1m0s: no coordinator
 			The owner's log says what it waits for.`},
-		{"nothing fetched", reporting("failed", "no data"), `
+		{"nothing fetched", reporting(extension.ConditionFailed, "no data"), `
 			error failed: the owner has been unable to read it for 1m0s: no data
 			Check the partition's leader and the workers' ACLs. Raise MaxBatchBytes for an oversized batch. For a corrupt batch or an offset that is out of range, use marshal seek; the messages that it passes stay unprocessed.`},
-		{"corrupt batch", reporting("failed", "bad checksum"), `
+		{"corrupt batch", reporting(extension.ConditionFailed, "bad checksum"), `
 			error failed: the owner has been unable to read it for 1m0s: bad checksum
 			Check the partition's leader and the workers' ACLs. Raise MaxBatchBytes for an oversized batch. For a corrupt batch or an offset that is out of range, use marshal seek; the messages that it passes stay unprocessed.`},
-		{"paused by the application", reporting("paused", ""), `
+		{"paused by the application", reporting(extension.ConditionPaused, ""), `
 			info paused_locally: the owner's application called Pause 1m0s ago
 			Only that application can resume it; marshal resume does not.`},
-		{"passed back", func(s *groupBuilder) { reporting("passed_back", "it came back once")(s); s.Late = false }, `
+		{"passed back", func(s *groupBuilder) {
+			reporting(extension.ConditionPassedBack, "it came back once")(s)
+			s.Late = false
+		}, `
 			warning passed_back: the workers disagree about who should own it: it came back once
 			Its owner reads it meanwhile. If this lasts, run the same release with the same options on all workers; a worker that joins or leaves also makes the group plan again.`},
-		{"condition of a later release", reporting("other", "details"), `
-			warning notice: the owner reports a condition that this release does not know: details`},
 		{"paused topic", func(s *groupBuilder) { s.owner(); s.Late = true; s.pause(whole) }, `
 			info paused: paused by ops 0s ago (outage)
 			Resume it when the pause is no longer needed.
 			marshal resume -group 'my group' -topic orders`},
-		{"resumed partition of a paused topic", func(s *groupBuilder) { s.owner(); s.pause(whole); s.Resumed = map[lease.Key]bool{first: true} }, ``},
-		{"report about a committed message", func(s *groupBuilder) { reporting("stalled", "")(s); s.Next, s.Late = 8, false }, ``},
+		{"resumed partition of a paused topic", func(s *groupBuilder) {
+			s.owner()
+			s.pause(whole)
+			s.direct(extension.Control{Kind: extension.Resume, Key: first, By: "ops"}.Directive())
+		}, ``},
+		{"report about a committed message", func(s *groupBuilder) { reporting(extension.ConditionStalled, "")(s); s.Next, s.Late = 8, false }, ``},
 		{"paused partition", func(s *groupBuilder) { s.owner(); s.pause(first) }, `
 			info paused: paused by ops 0s ago (outage)
 			Resume it when the pause is no longer needed.
@@ -278,12 +267,7 @@ func situations() []situation {
 		{"slow and greedy", func(s *groupBuilder) { s.join("a", lease.Interest{Greedy: true}, first, second); s.Late = true }, `
 			warning behind: lag is 95, and the oldest uncommitted message is over 15s old
 			If the lag keeps growing, make the handler faster. More workers cannot help while members with GreedyClaims keep their partitions.`},
-		{"crashes", func(s *groupBuilder) {
-			s.owner()
-			s.Crashes = func(lease.Key) (extension.Crashes, bool) {
-				return extension.Crashes{Count: 3, At: s.now.UnixMilli()}, true
-			}
-		}, `
+		{"crashes", func(s *groupBuilder) { s.crash(); s.crash(); s.crash(); s.owner() }, `
 			error crash_loop: its last 3 owners crashed or were cut off, and none advanced the committed offset
 			A message of this partition, or of another with the same owners, may be killing the process. Read the workers' last output. In a loop of your own, the message may come after the committed offset: log its offset when it panics, look at it with marshal peek, and use marshal skip if it may stay unprocessed. Only with Run, set RunOptions.MaxCrashes instead, which finds such a message and gives up on it. The worker may be at fault too, as after a bad release. In that case stop it, so that another tries its partitions.`},
 		{"two messages fail", published(failing(2, none, among)), `
@@ -407,19 +391,19 @@ func situations() []situation {
 			If RunOptions.MaxAttempts is set, an outage can use it up for good messages. If the messages are not at fault, pause the topic until the handler works. List the dead letters to see their errors.
 			marshal deadletters -group 'my group'`},
 		{"dead letters of a topic that is paused already", func(s *groupBuilder) { published(deadLettering(90, extension.DetailPermanent))(s); s.pause(whole) }, `
-			info paused: paused by ops 0s ago (outage)
-			Resume it when the pause is no longer needed.
-			marshal resume -group 'my group' -topic orders
 			error dead_lettering: 90% of the recent messages have become dead letters, 20 per minute, in orders/0 on a: the handler failed with an error
 			The handler has returned Permanent for them. List the dead letters to see their errors.
-			marshal deadletters -group 'my group'`},
-		{"dead letters and a failing message", published(deadLettering(10, extension.DetailPermanent), failing(1, none, among)), `
-			warning dead_lettering: 10% of the recent messages have become dead letters, 20 per minute, in orders/0 on a: the handler failed with an error
-			The handler has returned Permanent for them. List the dead letters to see their errors.
 			marshal deadletters -group 'my group'
+			info paused: paused by ops 0s ago (outage)
+			Resume it when the pause is no longer needed.
+			marshal resume -group 'my group' -topic orders`},
+		{"dead letters and a failing message", published(deadLettering(10, extension.DetailPermanent), failing(1, none, among)), `
 			error retrying: offset 8 has been retried for 1m0s (attempt 3): the handler failed with an error
 			The owner's log has the error. If the message may stay unprocessed, skip it.
-			marshal skip -group 'my group' -topic orders -partition 0 -offset 8`},
+			marshal skip -group 'my group' -topic orders -partition 0 -offset 8
+			warning dead_lettering: 10% of the recent messages have become dead letters, 20 per minute, in orders/0 on a: the handler failed with an error
+			The handler has returned Permanent for them. List the dead letters to see their errors.
+			marshal deadletters -group 'my group'`},
 		{"postponed messages", func(s *groupBuilder) {
 			published(waiting(extension.CauseDelayed, 0, "some are postponed"))(s)
 			s.Late = true
@@ -448,7 +432,7 @@ func situations() []situation {
 			marshal skip -group 'my group' -topic orders -partition 0 -offset 7`},
 		{"a dead letter that cannot be written", func(s *groupBuilder) {
 			published(extension.Condition{Kind: extension.ConditionBlocked, Failing: 1, Reason: "the dead letter is too large"})(s)
-			s.HasLetterTopic = true
+			s.direct(extension.PublishLetterTopic("dlq"))
 		}, `
 			error blocked: Run gave up on offset 7, which has been unfinished for 1m0s: the dead letter is too large
 			The owner's log has the error. To set such a message aside, repair the cause that keeps it from becoming a dead letter. If the message may stay unprocessed, skip it.
@@ -457,6 +441,22 @@ func situations() []situation {
 			warning hot_key: 80% of the waiting messages have the same key as offset 7, and are handled one at a time
 			More workers or a higher Concurrency cannot help. Look at the key, and then make its handler faster, spread its messages over more keys, or order them by a finer RunOptions.Key.
 			marshal peek -topic orders -partition 0 -offset 7`},
+		{"two partitions that are behind", func(s *groupBuilder) {
+			published(inSecond(extension.Condition{Kind: extension.ConditionPassedBack}))(s)
+			s.Late, s.NewOwner = true, true
+		}, `
+			warning behind: in 2 partitions, lag is 190, and the oldest uncommitted message is over 15s old; orders/0 has the highest lag, 95
+			The owner of orders/0 is new, and is at offset 5. If workers keep exiting there, read their last output. If the lag keeps growing, add workers or make the handler faster.
+			warning behind: in 2 partitions, lag is 190, and the oldest uncommitted message is over 15s old; orders/0 has the highest lag, 95
+			The owner of orders/0 is new, and is at offset 5. If workers keep exiting there, read their last output. If the lag keeps growing, add workers or make the handler faster.
+			warning passed_back: the workers disagree about who should own it
+			Its owner reads it meanwhile. If this lasts, run the same release with the same options on all workers; a worker that joins or leaves also makes the group plan again.`},
+		{"the error of recent dead letters", published(failing(2, unproven, 0), inSecond(extension.Condition{
+			Kind: extension.ConditionRetrying, Cause: unproven, Letters: 7, Reason: anError,
+		})), `
+			error dependency_down: the messages are bad, or a dependency is down: 3 messages have been failing for 1m0s in 2 partitions on a: the handler failed with an error; 7 recent dead letters had the same error as a message of orders/1 on a
+			The workers cannot tell which until other calls succeed. Those dead letters may show what these messages have in common. Read the error in the workers' logs, and check what the handler calls and the latest deploy. Until MaxOutage has passed, these failures do not count as attempts.
+			marshal deadletters -group 'my group'`},
 		{"a missing output topic", published(unwritten, inSecond(unwritten)), `
 			error output_failing: outputs to topic bills have been unwritten for 1m0s in 2 partitions on a: the topic of an output is missing
 			The messages are probably not at fault. The workers' logs have the error, and the workers keep retrying the writes.`},
@@ -466,15 +466,15 @@ func situations() []situation {
 func TestEachGroupStateGetsTheExpectedProblemsAndAdvice(t *testing.T) {
 	for _, c := range situations() {
 		t.Run(c.name, func(t *testing.T) {
-			s := &groupBuilder{Partition: Partition{Key: first, Next: 5, End: 100}, w: lease.NewWorld(lease.TopicID{}), now: time.Unix(1e9, 0)}
+			s := newBuilder()
 			c.build(s)
-			g := NewGroup("my group", s.w, s.Reports, new(policy.Planner).PlanWith(s.w, &s.ext), s.now)
-			partitions := []Partition{s.Partition}
-			if _, reported := s.Conditions[second]; reported {
-				partitions = append(partitions, Partition{Key: second, Next: 5, End: 100})
+			g, partitions := s.group(), []diagnose.Partition{s.Partition}
+			if g.HasCondition(second) {
+				partitions = append(partitions, diagnose.Partition{Key: second, Next: 5, End: 100, Late: s.Late})
 			}
 			var output string
-			for _, p := range append(g.Members(), g.Partitions(partitions)...) {
+			for _, f := range g.All(partitions, nil) {
+				p := Finding(f, "my group", s.now)
 				output += strings.TrimRight(fmt.Sprintf("\n%s %s: %s\n%s\n%s", p.Severity, p.Code, p.Text, p.Advice, p.Command), "\n")
 			}
 			assert.Equal(t, strings.ReplaceAll(c.want, "\t", ""), output)
@@ -482,33 +482,26 @@ func TestEachGroupStateGetsTheExpectedProblemsAndAdvice(t *testing.T) {
 	}
 }
 
-func TestEveryProblemCodeIsTestedAndDocumented(t *testing.T) {
-	var codes []string
-	for kind := extension.ConditionKind(1); kind.String() != ""; kind++ {
-		if kind != extension.ConditionThrottled { // each cause of throttling has a problem code of its own
-			codes = append(codes, kind.String())
-		}
-	}
-	files, err := filepath.Glob("*.go")
-	require.NoError(t, err)
-	assigned := regexp.MustCompile(`\bCode(?::|(?:, [\w.]+)* =) "(\w+)"`)
-	for _, file := range files {
-		source, err := os.ReadFile(file)
-		require.NoError(t, err)
-		for _, match := range assigned.FindAllStringSubmatch(string(source), -1) {
-			codes = append(codes, match[1])
-		}
-	}
-	require.Subset(t, codes, []string{"behind", "delayed"}, "the search must find both ways to set a code")
-
+// documentedCodes returns the codes in the manual, which a test of package diagnose compares with its own.
+func documentedCodes(t *testing.T) (codes []string) {
 	manual, err := os.ReadFile("../../../docs/operations.md")
 	require.NoError(t, err)
+	_, tables, _ := strings.Cut(string(manual), "| Code |")
+	for _, row := range regexp.MustCompile("(?m)^\\| `([a-z_]+)`").FindAllStringSubmatch(strings.Split(tables, "\n## ")[0], -1) {
+		codes = append(codes, row[1])
+	}
+	require.Greater(t, len(codes), 30)
+	return codes
+}
+
+func TestEveryCodeHasASituation(t *testing.T) {
 	var output strings.Builder
 	for _, c := range situations() {
 		output.WriteString(c.want)
 	}
-	for _, code := range codes {
-		assert.True(t, regexp.MustCompile(`\t(error|warning|info) `+code+": ").MatchString(output.String()), "no situation has the code %s", code)
-		assert.True(t, regexp.MustCompile("(?m)^\\|[^|]*`"+code+"`").Match(manual), "the manual has no row for %s", code)
+	for _, code := range documentedCodes(t) {
+		if code != diagnose.DeadLettersExpiring.String() && code != diagnose.Notice.String() { // other packages write their texts
+			assert.True(t, regexp.MustCompile(`\t(error|warning|info) `+code+": ").MatchString(output.String()), "no situation has the code %s", code)
+		}
 	}
 }

@@ -1,4 +1,4 @@
-package diagnose
+package explain
 
 import (
 	"fmt"
@@ -7,26 +7,11 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 var plainWord = regexp.MustCompile(`^[\w@+:,./-]+$`)
-
-const (
-	kafkaGroupsTool  = "kafka-consumer-groups.sh"
-	kafkaConfigsTool = "kafka-configs.sh"
-)
-
-// IsKafkaCommand reports whether a problem's command runs one of Kafka's tools, whose connection flags
-// differ from those of marshal.
-func IsKafkaCommand(command string) bool {
-	return strings.HasPrefix(command, kafkaGroupsTool+" ") || strings.HasPrefix(command, kafkaConfigsTool+" ")
-}
-
-// AlterTopicCommand returns the command that gives a topic some settings, which must need no quotes.
-func AlterTopicCommand(topic, settings string) string {
-	return kafkaConfigsTool + " --alter --entity-type topics" + Flag("-entity-name", topic) + " --add-config " + settings
-}
 
 // Flag returns a space, a flag and its value, quoted so that a shell passes the value on unchanged.
 func Flag(name, value string) string {
@@ -64,12 +49,28 @@ func Command(verb, group string, k lease.Key) string {
 	return line
 }
 
-// peek returns the command line that shows a message.
-func peek(k lease.Key, offset int64) string {
-	return fmt.Sprint("marshal peek", Flag("topic", k.Topic), " -partition ", k.Partition, " -offset ", offset)
-}
-
 // MemberCommand returns the command line that applies a verb to a member.
 func MemberCommand(verb, group, client string) string {
 	return "marshal " + verb + Flag("group", group) + Flag("client", client)
+}
+
+// command returns the command line of the finding's action, if it has one.
+func (t *teller) command() string {
+	switch a := t.Action; a.Verb {
+	case diagnose.Peek:
+		return fmt.Sprint("marshal peek", Flag("topic", a.Key.Topic), " -partition ", a.Key.Partition, " -offset ", a.Offset)
+	case diagnose.Skip, diagnose.SkipToDeadLetter:
+		return fmt.Sprint(Command("skip", t.group, a.Key), " -offset ", a.Offset, optional(a.Verb == diagnose.SkipToDeadLetter, " -dead-letter"))
+	case diagnose.Why:
+		return Command("why", t.group, a.Key)
+	case diagnose.Resume:
+		return Command("resume", t.group, a.Key)
+	case diagnose.Undrain:
+		return MemberCommand("undrain", t.group, t.Control.Client)
+	case diagnose.ListDeadLetters:
+		return "marshal deadletters" + Flag("group", t.group)
+	case diagnose.DeleteOffsets:
+		return "kafka-consumer-groups.sh --delete-offsets" + Flag("-group", t.group) + Flag("-topic", a.Key.Topic)
+	}
+	return ""
 }

@@ -1,128 +1,74 @@
-package diagnose
+package explain
 
 import (
 	"slices"
-	"strconv"
 	"strings"
 
+	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/forwarding"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
-	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// forwarderAdvice returns the advice for a problem of forwarders, or "" if the usual advice fits them. sources
-// are the conditions behind the problem, and member is one of the forwarders.
-func (g *Group) forwarderAdvice(p Problem, sources sharing, member *lease.Instance) string {
-	switch p.Code {
-	case "retrying", "blocked", "stalled", "postponed", "dependency_down", "dead_lettering":
-		return g.failureAdvice(p, sources)
-	case "output_failing":
-		return "The outputs are the service's replies. The forwarders' logs have the error, and the forwarders keep retrying the writes. " +
-			"If only some replies are refused, run marshal why with -topic and -partition to find a message to skip."
-	case "hot_key":
-		return "More forwarders or a higher -concurrency cannot help. Look at the key, and then make the service faster for it, " +
-			"or spread its messages over more keys. Use -order none only if the order of a key's messages does not matter."
-	case "delayed":
-		return "Nothing has failed. The forwarder sends them again shortly."
-	case "behind":
-		if len(sources) > 0 { // the service is at its capacity
-			return ""
-		}
-		advice := "If the lag keeps growing, make the service answer faster. If the service has capacity to spare, "
-		if strings.Contains(p.Advice, addPartitions) { // a shared backlog is also about other owners
-			return advice + "add partitions, or raise -concurrency unless -order is partition. " +
-				"More forwarders cannot help, because its owner has no other partition."
-		}
-		return advice + "add forwarders, or raise -concurrency. With -order partition, add partitions instead."
-	case "stuck":
-		if strings.Contains(p.Text, openTransaction) {
-			return "Unless -read-committed is off, the forwarder waits until the producer commits or aborts it. " +
-				"Kafka aborts it after the producer's transaction.timeout.ms. If it lasts longer, run kafka-transactions find-hanging."
-		}
-		if member.Load.InFlight > 0 {
-			return "Read the logs of the forwarder and of the service. " + unanswered
-		}
-		return "An open transaction in the topic may hold it back. Otherwise the forwarder's log says what it waits for."
-	case "unread":
-		return "The forwarder is sending as many requests as it may, and they have not ended. Read the service's log. " + unanswered
-	case "failed":
-		if sources.has(func(r *report) bool { return r.Replayed }) {
-			return ""
-		}
-		return "Check the partition's leader and the forwarders' ACLs. If a batch is corrupt or too large to read, or the offset is " +
-			"out of range, marshal seek can pass it; the messages that it passes are never sent."
-	case "crash_loop":
-		return "Read the forwarders' last output, and check their memory limit and their connection to Kafka. " +
-			"If they run out of memory, raise that limit or lower -concurrency."
-	case "awaiting_lease":
-		return "Wait. Stopping a forwarder with SIGTERM, and letting it finish, avoids this delay."
-	case "duplicate_client":
-		return "Give each forwarder its own -id, or leave that flag out."
-	case "mixed_claims":
-		return "A forwarder claims single partitions, so make the other workers do the same."
-	case "maximum_claims", "released_after_stall":
-		return "Start another forwarder, or undrain one that is drained."
-	}
-	return ""
-}
-
-const openTransaction = ", behind an open transaction that begins at offset "
-
-const unanswered = "A request that the service does not answer ends at -request-timeout, and is then sent again."
+var failureCodes = []diagnose.Code{diagnose.Retrying, diagnose.Blocked, diagnose.Stalled, diagnose.Postponed, diagnose.DependencyDown, diagnose.DeadLettering}
 
 const (
+	unanswered     = "A request that the service does not answer ends at -request-timeout, and is then sent again."
 	overloadAdvice = "The service may be overloaded. If so, set -concurrency to the number of its workers, divided among the forwarders."
 	csrfAdvice     = "The route may demand a CSRF token, which the forwarder does not send; if so, exempt it."
 	acceptAdvice   = `Laravel redirects an invalid request unless -header-file has "Accept: application/json".`
 	ownRateAdvice  = "If it refuses only some keys, and the others are slow, set -adapt-rate=false."
+	capacityAdvice = "The forwarder sends as much as the service can take; its progress line shows the limits. " +
+		"If the lag keeps growing, give the service more workers or instances, or raise its own rate limit. " +
+		"If a single request takes most of -request-timeout, raise that. If requests time out under load, lower -concurrency. " + ownRateAdvice
 )
 
-// failureAdvice says what to check for the faults that sources name, and what becomes of the messages.
-func (g *Group) failureAdvice(p Problem, sources sharing) string {
+// forwarderAdvice says what the user of a forwarder should check if its messages fail, and what becomes of them.
+// It returns "" for any other finding. sources are the forwarders' conditions that the finding accounts for.
+func (t *teller) forwarderAdvice(sources diagnose.Conditions) string {
+	switch {
+	case t.Code == diagnose.OutputFailing:
+		return "The outputs are the service's replies. The forwarders' logs have the error, and the forwarders keep retrying the writes. " +
+			"If only some replies are refused, run marshal why with -topic and -partition to find a message to skip."
+	case t.Case == diagnose.Recovering:
+		return "Wait: the forwarder sends those messages again by itself."
+	case !slices.Contains(failureCodes, t.Code):
+		return ""
+	}
 	var sentences []string
 	say := func(text string) {
 		if text != "" && !slices.Contains(sentences, text) {
 			sentences = append(sentences, text)
 		}
 	}
-	if p.Code == "dependency_down" && p.Severity != Error { // requests succeed again
-		return "Wait: the forwarder sends those messages again by itself."
-	}
-	if strings.Contains(p.Text, partlyDown) {
+	if t.Case == diagnose.PartlyDown {
 		say("Check each instance of the service, and each shard or system that it calls.")
 	}
-	faults := sources.faults()
+	faults := sources.Faults()
 	for _, fault := range faults[:min(len(faults), 3)] {
-		if !strings.Contains(p.Text, fault.String()) && fault.Kind != forwarding.Unknown {
+		if (t.quoted.Kind == "" || fault.String() != t.quoted.String()) && fault.Kind != forwarding.Unknown {
 			say("For some messages, " + fault.String() + ".")
 		}
 		say(faultAdvice(fault))
 	}
 	for _, r := range sources {
-		say(outlook(r.Condition))
-		say(g.handoverAdvice(r.owner))
+		say(outlook(r))
+		say(handoverAdvice(r.Owner))
 	}
-	unpaused := sources.has(func(r *report) bool { _, _, paused := g.pauseOf(r.key); return !paused })
-	if p.Code == "dead_lettering" && p.Severity == Error && unpaused {
+	if t.Code == diagnose.DeadLettering && t.Severity == diagnose.Error && sources.Has(isUnpaused) {
 		say("If good messages are among them, pause the topic until the cause is fixed.")
 	}
-	switch {
-	case strings.HasPrefix(p.Command, "marshal skip"):
-		say(skipAdvice(p.Command))
-	case strings.HasPrefix(p.Command, "marshal deadletters"):
+	say(t.skipAdvice())
+	if t.Action.Verb == diagnose.ListDeadLetters {
 		say("List the dead letters to see their errors; marshal replay sends them again.")
 	}
 	return strings.Join(sentences, " ")
 }
 
-// needsOperator reports whether a fault lasts until a flag or the service is changed.
-func needsOperator(f forwarding.Fault) bool {
-	switch f.Kind {
-	case forwarding.WrongURLOrCredential, forwarding.AboutTheMessage, forwarding.RejectsNearlyEverything,
-		forwarding.ReplyWithoutContentLength, forwarding.EncodedReply:
-		return true
-	}
-	return false
+// handoverAdvice says what becomes of the partitions of a forwarder that has left its topics to the other members.
+func handoverAdvice(m *diagnose.Member) string {
+	return optional(m.Unconnected && !m.Subscribes("") && m.Held > 0,
+		"After a minute, it hands its partitions to the other members. It keeps any with a message that may have crashed "+
+			"another forwarder's service too. If its service will not return, stop the forwarder or drain it.")
 }
 
 // faultAdvice says what a fault may mean, and what to check.
@@ -134,16 +80,16 @@ func faultAdvice(f forwarding.Fault) string {
 	)
 	switch f.Kind {
 	case forwarding.WrongURLOrCredential:
-		return "Probably a wrong URL or credential. " + response + settingsAdvice(f.Status)
+		return "Probably a wrong URL or credential. " + response + settingsAdvice(f.Code())
 	case forwarding.AboutTheMessage:
 		advice := "The service accepts most messages, and gives that answer for these. It should answer 422 if a message can never succeed, " +
 			"which makes it a dead letter. " + response
-		if strings.HasPrefix(f.Status, "3") {
+		if f.Code()/100 == 3 {
 			advice += acceptAdvice
 		}
 		return strings.TrimSpace(advice)
 	case forwarding.ErrorStatus:
-		if f.Status == strconv.Itoa(forwarding.StatusCSRF) {
+		if f.Code() == forwarding.StatusCSRF {
 			return csrfAdvice
 		}
 		if f.IsPHPError() {
@@ -185,37 +131,37 @@ func faultAdvice(f forwarding.Fault) string {
 }
 
 // settingsAdvice names the flag that a status is about.
-func settingsAdvice(status string) string {
-	switch code, _, _ := strings.Cut(status, " "); {
-	case code == "401", code == "403":
+func settingsAdvice(code int) string {
+	switch {
+	case code == 401, code == 403:
 		return "A token may have expired: check the credential in -header-file or -url. A change to that file needs no restart. " + csrfAdvice
-	case code == "404", code == "405":
+	case code == 404, code == 405:
 		return "Check that the service takes POST requests at -url."
-	case code == "415":
+	case code == 415:
 		return "Check -content-type, and the content-type header of the messages that have one."
-	case strings.HasPrefix(code, "3"):
+	case code/100 == 3:
 		return "Redirects are not followed, so set -url to the final address. If they lead to a login page, check -header-file. " + acceptAdvice
 	}
 	return "Check -url, -header-file and -content-type."
 }
 
 // outlook says what becomes of the message of a condition.
-func outlook(c Condition) string {
+func outlook(c *diagnose.Condition) string {
 	switch {
 	case c.Cause == extension.CauseOutput:
 		return "The outputs are the service's replies. The forwarder's log has the error, and the forwarder keeps retrying the write."
 	case c.Cause == extension.CauseUsual:
 		return "This is normal if the service takes this long. " + unanswered
-	case c.Kind == "stalled":
+	case c.Kind == extension.ConditionStalled:
 		return "Find out what the service waits for. If it is overloaded, lower -concurrency. " + unanswered
-	case c.Kind == "dead_lettering" && c.Detail == extension.DetailAttempts:
+	case c.Kind == extension.ConditionDeadLettering && c.Detail == extension.DetailAttempts:
 		return "Messages have used up -max-attempts, which good ones also do while a part of the service is down. " +
 			"With -max-attempts 0 they wait instead, and 400 or 422 still makes a dead letter of a bad one."
-	case c.Kind == "dead_lettering":
+	case c.Kind == extension.ConditionDeadLettering:
 		return ""
-	case c.Kind == "blocked" && strings.Contains(c.Reason, forwarding.NoDeadLetterTopic):
+	case c.Kind == extension.ConditionBlocked && c.NoLetterTopic:
 		return "A message that the forwarder has given up on blocks its key. A restart sends it again, and with -dead-letter-topic it can become a dead letter."
-	case c.Kind == "blocked":
+	case c.Kind == extension.ConditionBlocked:
 		return "A message that the forwarder has given up on blocks its key until it can be written to the topic of -dead-letter-topic."
 	case c.Cause == extension.CauseUnavailable:
 		return "The forwarder resumes by itself, and no message becomes a dead letter for this."
@@ -229,7 +175,7 @@ func outlook(c Condition) string {
 		return "The messages wait and are sent again; none becomes a dead letter for this."
 	case c.Cause == extension.CauseUnproven:
 		return "This may be an outage, so these failures do not count towards -max-attempts until other requests succeed or -max-outage has passed."
-	case c.Kind == "retrying":
+	case c.Kind == extension.ConditionRetrying:
 		return "The forwarder gives up on a message after -max-attempts, unless that is 0, as it is by default without -dead-letter-topic."
 	}
 	return ""

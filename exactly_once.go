@@ -16,7 +16,7 @@ func (c *Consumer) useTransactions(ctx context.Context) error {
 	m, client := c.m, c.m.cluster.client
 	warning, err := client.CheckTransactions(ctx)
 	if warning != nil {
-		c.reporter().Log(logrus.WarnLevel, "ExactlyOnce: "+warning.Error())
+		c.reporter().Log(logrus.WarnLevel, "ConsumerOptions.ExactlyOnce: "+warning.Error())
 	}
 	m.group.mu.Lock()
 	defer m.group.mu.Unlock()
@@ -24,7 +24,7 @@ func (c *Consumer) useTransactions(ctx context.Context) error {
 	case m.Terminated(): // checked under the lock, so that Close misses no goroutine
 		return ErrTerminated
 	case err != nil:
-		return fmt.Errorf("marshal: ExactlyOnce: %w", err)
+		return fmt.Errorf("marshal: ConsumerOptions.ExactlyOnce: %w", err)
 	case m.transactions == nil:
 		m.transactions = transaction.New(transaction.Config{
 			Group: m.groupID, Member: (*memberGroup)(m), Client: client,

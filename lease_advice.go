@@ -28,9 +28,9 @@ func explainSuspension(err error, topic, group string, ttl time.Duration) string
 		return text + fmt.Sprintf("; %s/%d has fewer replicas in sync than min.insync.replicas, so Kafka refuses the heartbeats "+
 			"until another replica has caught up", topic, lease.ShardOf(group))
 	}
-	advice := fmt.Sprintf("A longer lease (WithLease, up to %v) can outlast that", lease.MaxTTL)
+	advice := fmt.Sprintf("A longer lease can outlast that (use WithLease, up to %v)", lease.MaxTTL)
 	if ttl >= lease.MaxTTL {
-		advice = "WithLease allows no longer lease"
+		advice = "Marshal allows no longer lease"
 	}
 	return text + fmt.Sprintf("; no heartbeat came back from %s/%d to renew the %v lease. Unless this worker was paused or cut off, "+
 		"a broker with a replica of that partition may be down or slow: even a dead follower holds up writes until Kafka notices. %s",
@@ -41,7 +41,7 @@ func explainSuspension(err error, topic, group string, ttl time.Duration) string
 // runnable than there are CPUs, and otherwise "".
 func starvation() string {
 	if n, cpus := clock.Runnable(), runtime.GOMAXPROCS(0); n > 16*cpus {
-		return fmt.Sprintf("; the cause may be CPU starvation: %d goroutines are waiting to run, and GOMAXPROCS is %d", n, cpus)
+		return fmt.Sprintf("; the cause may be CPU starvation: %d tasks are waiting in Go's run queues, and GOMAXPROCS is %d", n, cpus)
 	}
 	return ""
 }

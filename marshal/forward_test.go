@@ -308,6 +308,16 @@ func TestForwardWarnsAtStartWithoutDeadLetterTopic(t *testing.T) {
 	})
 }
 
+func TestForwardWarnsOfATinyMaxOutageInItsOwnTerms(t *testing.T) {
+	simulate(t, func(t *testing.T) {
+		f := newFleet(t)
+		w := f.forward(func(http.ResponseWriter, *http.Request) {}, "-max-outage", "30ns")
+		f.waitFor("a line of progress", func() bool { return strings.Contains(w.log(), "msg=progress") })
+		assert.Contains(t, w.log(), "-max-outage is 30ns; check the unit")
+		assert.NotContains(t, w.log(), "MaxOutage")
+	})
+}
+
 func TestForwardSuggestsFlagsForIgnoredProperties(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		var properties strings.Builder

@@ -145,7 +145,7 @@ func TestExactlyOnceNeedsRunAndRecentBrokers(t *testing.T) {
 
 		ancient := newEnvWith(t, testutil.WithTopic("t", 1), testutil.WithKafkaVersion("2.7"))
 		_, err = ancient.marshaler("a").NewConsumer([]string{"t"}, once)
-		assert.ErrorContains(t, err, "marshal: ExactlyOnce: ")
+		assert.ErrorContains(t, err, "marshal: ConsumerOptions.ExactlyOnce: ")
 
 		old := newEnvWith(t, testutil.WithTopic("t", 1), testutil.WithKafkaVersion("3.7"))
 		assert.True(t, old.runWorker("a", once, marshal.RunOptions{}, emitOffset).logs.WaitFor("warning", "KAFKA-17507"))

@@ -118,7 +118,7 @@ func TestSkipFreesTheKeyAndConcurrencySlotOfAHungHandler(t *testing.T) {
 		hung := w.expect(0)[0]
 		b.onCall().skip(0)
 		next := w.expect(1)[0]
-		assert.True(t, w.logs.WaitFor("warning", "t/0: the handler of skipped offset 0 has not returned"))
+		assert.True(t, w.logs.WaitFor("warning", "t/0: the call for skipped offset 0 has not returned"))
 
 		hung.result <- errDeclined
 		w.expectNone() // the Concurrency limit applies again

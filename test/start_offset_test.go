@@ -402,7 +402,7 @@ func TestLoggerExplainsWhyARecreatedTopicIsReadFromItsStart(t *testing.T) {
 				usual, warnings = 2, 0
 			}
 			assert.Equal(t, usual, seen.Count("info", "starting at StartOffset"))
-			assert.Equal(t, warnings, seen.Count("warning", "StartOffset does not apply to a topic that was re-created; use `marshal seek`"))
+			assert.Equal(t, warnings, seen.Count("warning", "not at StartOffset, because the topic was re-created; use `marshal seek`"))
 		})
 	}
 }
@@ -415,7 +415,7 @@ func TestLoggerExplainsWhyANewPartitionIgnoresStartLatest(t *testing.T) {
 		b.consumer(b.marshaler("a", marshal.WithLogger(log)), marshal.ConsumerOptions{StartOffset: marshal.StartLatest}, "t")
 		b.WaitCommitted("t", 0, 10)
 		b.AddPartitions("t", 2)
-		assert.True(t, seen.WaitFor("info", "t [1]; starting at the oldest record, because StartOffset does not apply to partitions that are newer"))
+		assert.True(t, seen.WaitFor("info", "t [1]; starting at the oldest record and not at StartOffset, because these partitions are newer"))
 		assert.Equal(t, 1, seen.Count("info", "starting at StartOffset"))
 	})
 }

@@ -144,8 +144,8 @@ func (r *Runner[M]) watchScheduler() {
 		r.lockAndStopSeries()
 		p.busy, p.calls = r.pool.busy, int(r.pool.calls-calls)
 		if governor.observe(p) {
-			r.host.Warn(fmt.Sprintf("CPU starvation: goroutines wait %v for a CPU (GOMAXPROCS is %d), so Run starts fewer handlers than "+
-				"Concurrency (%d) allows, to keep the lease; add CPUs or workers to handle more",
+			r.host.Warn(fmt.Sprintf("CPU starvation: work waits %v for a CPU (GOMAXPROCS is %d), so fewer calls run at once than "+
+				"the concurrency limit (%d) allows, to keep the lease; add CPUs or workers to handle more",
 				(p.at - due).Round(time.Millisecond), runtime.GOMAXPROCS(0), r.pool.concurrency))
 		}
 		r.unlock()

@@ -89,7 +89,7 @@ func (r *Runner[M]) abandonCall(c *call[M], j *job[M], after time.Duration) {
 		r.freeWorker(c)
 	}
 	p := j.source.partition
-	p.Owner.Trouble(j.offset, nil, fmt.Sprintf("%s: the handler of skipped offset %d has not returned after %v, %s; "+
+	p.Owner.Trouble(j.offset, nil, fmt.Sprintf("%s: the call for skipped offset %d has not returned after %v, %s; "+
 		"handlers should return when their context ends", problems.KeyName(p.Key), j.offset, after, consequence))
 }
 

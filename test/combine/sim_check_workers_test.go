@@ -27,7 +27,7 @@ func (s *simulation) checkEvent(w *worker, e marshal.Event) {
 			return
 		}
 		s.checkBusyDrain(w, claim, d)
-		if strings.Contains(e.Text, "set by a Seek") {
+		if strings.Contains(e.Text, "set by a seek") {
 			for c := range w.running {
 				c.abandoned = c.abandoned || s.sharesOwner(c, claim)
 			}

@@ -26,9 +26,9 @@ func (f *Fetcher) watchMemory(ctx context.Context) {
 		found := f.review()
 		if found.HeldBack > 0 && !warned {
 			warned = true
-			f.config.Hooks.Warn(fmt.Sprintf("partitions take turns to be read, because their record batches do not all fit in memory: "+
-				"%d of %d are waiting; to read more of them at once, add workers or raise MaxBufferedBytes (now %.3g MiB)",
-				found.HeldBack, f.Partitions(), float64(f.config.MaxBufferedBytes)/(1<<20)))
+			f.config.Hooks.Warn(fmt.Sprintf("partitions take turns to be read, because their record batches do not all fit in the limit of %.3g MiB: "+
+				"%d of %d are waiting; more can be read at once with more workers, or with a higher MaxBufferedBytes",
+				float64(f.config.MaxBufferedBytes)/(1<<20), found.HeldBack, f.Partitions()))
 		}
 		f.reportStarvation(found.Enough)
 		if due = nil; found.Pace != budget.Unhindered {

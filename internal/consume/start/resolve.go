@@ -273,10 +273,10 @@ func (c *Starter) startFresh(ctx context.Context, starts []*start) error {
 			added[topic] = append(added[topic], s.Key.Partition)
 		}
 	}
-	const oldest = "starting at the oldest record, because StartOffset does not apply to "
+	const oldest = "starting at the oldest record and not at StartOffset, because "
 	c.logFreshStarts(logrus.InfoLevel, usual, "starting at StartOffset")
-	c.logFreshStarts(logrus.InfoLevel, added, oldest+"partitions that are newer than the group")
-	c.logFreshStarts(logrus.WarnLevel, recreated, oldest+"a topic that was re-created; use `marshal seek` to start later")
+	c.logFreshStarts(logrus.InfoLevel, added, oldest+"these partitions are newer than the group")
+	c.logFreshStarts(logrus.WarnLevel, recreated, oldest+"the topic was re-created; use `marshal seek` to start later")
 	return failed.Wrap("offset of")
 }
 

@@ -228,9 +228,7 @@ func (s *State) AllConditions(w *lease.World, id lease.InstanceID) (conditions [
 	conditions, omitted = DecodeConditions(s.conditions[id].body)
 	ofForwarder := s.isForwarder(id, conditions)
 	for i := range conditions {
-		if conditions[i].Facts = conditions[i].read(); ofForwarder {
-			conditions[i].restateForForwarder()
-		}
+		conditions[i].setFacts(ofForwarder)
 	}
 	conditions = slices.DeleteFunc(conditions, func(c Condition) bool {
 		_, l, _ := w.Owner(c.Key.Topic, c.Key.Partition)

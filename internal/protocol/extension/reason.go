@@ -1,6 +1,7 @@
 package extension
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -63,12 +64,15 @@ type Facts struct {
 
 	Fault  forwarding.Fault // of a forwarder's failed request
 	Output OutputFacts      // with CauseOutput
+}
 
-	remark     RemarkKind
-	remarkLast int64
-	failedCall bool
-	before     string // the reason up to its failed call, or all of it
-	after      string // the reason after that call
+// reading is a reason, taken apart.
+type reading struct {
+	Facts
+	remark        RemarkKind
+	remarkLast    int64
+	failedCall    bool
+	before, after string // the reason around its failed call; without one, before is all of it
 }
 
 // OutputFacts describes outputs that cannot be written.
@@ -82,13 +86,13 @@ type OutputFacts struct {
 }
 
 // read turns the reason of a decoded condition into facts. No other code looks into a reason.
-func (c Condition) read() Facts {
+func (c Condition) read() reading {
 	reason := c.Reason
 	begins := func(prefix string) bool { return strings.HasPrefix(reason, prefix) }
-	f := Facts{
+	f := reading{Facts: Facts{
 		Uncommitted: reason == ReasonUncommitted, AtCapacity: reason == ReasonAtCapacity, NoLetterTopic: strings.Contains(reason, NoLetterTopic),
 		HookRunning: reason == ReasonHookRunning || reason == ReasonHookOfSet, HookFailing: reason == ReasonHookFailing, HookBlocked: reason == ReasonHookBlocked,
-	}
+	}}
 	for _, kind := range []RemarkKind{LastTaken, LastOverdue, StuckAfterSkip, MayHang, Hung} {
 		if c.IsRemark() && begins(string(kind)) {
 			f.remark, f.remarkLast = kind, c.Offset
@@ -129,4 +133,20 @@ func (c Condition) read() Facts {
 	}
 	f.TimedOut = class == ClassTimeout
 	return f
+}
+
+// setFacts reads the reason. That of a forwarder is also restated in the terms of HTTP.
+func (c *Condition) setFacts(ofForwarder bool) {
+	r := c.read()
+	if c.Facts = r.Facts; !ofForwarder {
+		return
+	}
+	if c.TimedOut {
+		c.Fault.Kind = forwarding.TimedOut
+	}
+	if c.Reason = r.before; r.failedCall {
+		c.Fault.Kind = cmp.Or(c.Fault.Kind, forwarding.Unknown)
+		c.Reason += c.Fault.String() + r.after
+	}
+	c.Reason, c.Output.Problem = forwarding.Reword(c.Reason), forwarding.Reword(c.Output.Problem)
 }

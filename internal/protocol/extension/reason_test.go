@@ -40,8 +40,8 @@ func TestReasonsOfReleasedWorkersYieldTheirFacts(t *testing.T) {
 		if want.Output.Topic != "" {
 			c.Cause = CauseOutput
 		}
-		got := c.read()
-		got.Output.Problem, got.failedCall, got.before, got.after = "", false, "", ""
+		got := c.read().Facts
+		got.Output.Problem = ""
 		assert.Equal(t, want, got, reason)
 	}
 	// This release only writes these, but earlier ones also read them.
@@ -52,8 +52,7 @@ func TestReasonsOfReleasedWorkersYieldTheirFacts(t *testing.T) {
 
 func ofForwarder(reason string) Condition {
 	c := Condition{Reason: reason}
-	c.Facts = c.read()
-	c.restateForForwarder()
+	c.setFacts(true)
 	return c
 }
 

@@ -34,16 +34,18 @@ func (g *Group) progress(p Partition, owner *Member, queued bool) *Finding {
 	if g.slow != owner {
 		f.Peer = g.slow
 	}
-	// An owner reports a wait that is unusual for its application.
-	working := owner.Load.InFlight > 0 && p.Unchanged < extension.MaxStall+Patience
+	// An owner reports a wait that is unusual for its application, at the latest after MaxStall.
+	const limit = extension.MaxStall + Patience
+	working, caughtUp := owner.Load.InFlight > 0 && p.Unchanged < limit, p.Open && p.OpenFrom == p.Next
+	mayBeUsual := caughtUp || working && (p.Age-p.Unchanged < Patience || p.Lag() <= owner.Load.InFlight)
 	switch {
 	case queued:
 		f.Code, f.Severity, f.Backlog.Queued = Behind, Warning, true
 	case p.Open && p.Unchanged >= Patience:
-	case p.Open && p.OpenFrom == p.Next:
-		return nil // it has caught up, and most transactions end soon
-	case working && p.Age >= 0 && p.Age < extension.MaxStall+Patience && (p.Age-p.Unchanged < Patience || p.Lag() <= owner.Load.InFlight):
-		return nil // it commits in batches
+	case mayBeUsual && p.Age >= 0 && p.Age < limit: // a batch that fills looks like a hang
+		f.Code, f.Severity = Stalled, Info
+	case caughtUp:
+		return nil // the messages are new, whatever their timestamps, and most transactions end soon
 	case working, p.Unchanged < Patience:
 		f.Code, f.Severity = Behind, Warning
 	}
@@ -66,14 +68,15 @@ func (g *Group) limitOnWorkers(p Partition, owner *Member) Case {
 // shareBacklogs gives the partitions that are behind for one reason the same facts, so that they are shown together.
 func shareBacklogs(found []*Finding) {
 	type reason struct {
+		code                          Code
 		limit                         Case
 		slow                          *Member
 		queued, atCapacity, forwarder bool
 	}
 	alike := map[reason][]*Finding{}
 	for _, f := range found {
-		if f.Code == Behind {
-			r := reason{f.Case, f.Peer, f.Backlog.Queued, f.Example != nil, f.Member.Forwarder}
+		if f.Code == Behind || f.Code == Stalled && f.Example == nil {
+			r := reason{f.Code, f.Case, f.Peer, f.Backlog.Queued, f.Example != nil, f.Member.Forwarder}
 			if r.limit == OnlyPartition { // another worker helps if it relieves any of the owners
 				r.limit = Plain
 			}

@@ -55,7 +55,9 @@ func TestLatePartitionIsJudgedByItsOffsetsIfTheOwnerReportsNoCause(t *testing.T)
 		age, unchanged time.Duration
 		want           []verdict
 	}{
-		{29 * time.Second, 30 * time.Second, nil},
+		{16 * time.Second, 16 * time.Second, only(Info, Stalled, Plain, 0)},
+		{53 * time.Second, 54 * time.Second, only(Info, Stalled, Plain, 0)},
+		{53 * time.Second, time.Second, only(Warning, Behind, Plain, 0)},
 		{time.Hour, 30 * time.Second, only(Warning, Behind, Plain, 0)},
 		{time.Hour, time.Hour, only(Error, Stuck, Plain, 0)},
 	} {
@@ -64,4 +66,29 @@ func TestLatePartitionIsJudgedByItsOffsetsIfTheOwnerReportsNoCause(t *testing.T)
 		found := s.group().One(Partition{Key: first, End: 60, Late: true, Age: c.age, Unchanged: c.unchanged}, "a", nil)
 		assert.Equal(t, c.want, verdicts(found), "%+v", c)
 	}
+}
+
+func TestEveryLatePartitionHasAFinding(t *testing.T) {
+	times := []time.Duration{0, time.Second, Patience, 30 * time.Second, 74 * time.Second, 75 * time.Second, 24 * time.Hour}
+	for _, inFlight := range []int64{0, 1, 1000} {
+		s := newBuilder()
+		s.heartbeat(s.owner(), inFlight)
+		for _, unchanged := range times {
+			for _, age := range append([]time.Duration{-1}, times[2:]...) {
+				p := Partition{Key: first, End: 60, Late: true, Age: age, Unchanged: unchanged}
+				assert.Len(t, s.group().One(p, "a", nil), 1, "%d in flight, %+v", inFlight, p)
+			}
+		}
+	}
+}
+
+func TestForwarderAtAnOpenTransactionGetsANoticeUnlessTheTimestampsAreOld(t *testing.T) {
+	s := newBuilder()
+	s.join("a", asForwarder, first, second)
+	p := Partition{Key: first, Next: 5, End: 60, Late: true, Age: 20 * time.Second, Unchanged: time.Second, Open: true, OpenFrom: 5}
+	assert.Equal(t, only(Info, Stalled, Plain, 0), verdicts(s.group().One(p, "a", nil)))
+	p.Age = 24 * time.Hour
+	assert.Empty(t, s.group().One(p, "a", nil))
+	p.Unchanged = Patience
+	assert.Equal(t, only(Error, Stuck, Plain, 0), verdicts(s.group().One(p, "a", nil)))
 }

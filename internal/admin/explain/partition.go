@@ -17,6 +17,8 @@ func (t *teller) partition() (text, advice string) {
 	case diagnose.Behind:
 		return t.backlog() + optional(t.Backlog.Queued, "; besides the postponed messages, others wait "+t.say("for a free handler", "to be sent")) + t.highestLag(),
 			t.say(t.newOwnerAdvice()+"If the lag keeps growing, "+t.speedAdvice(), t.serviceSpeedAdvice())
+	case diagnose.Stalled:
+		return t.backlog() + t.highestLag(), t.say(usualAdvice, "This is normal if the service takes this long, or a producer's transaction does. "+unanswered)
 	case diagnose.Stuck:
 		return t.stuck(t.Partition, owner)
 	case diagnose.OwnerDead:

@@ -153,6 +153,12 @@ func situations() []situation {
 			warning behind: lag is 95, and the oldest uncommitted message is over 15s old
 			The owner of orders/0 is new, and is at offset 5. If workers keep exiting there, read their last output. If the lag keeps growing, add workers or make the handler faster.`},
 		{"quiet partition with a new message", func(s *groupBuilder) { s.owner(); s.Unchanged = time.Hour }, ``},
+		{"a long wait that the owner takes for usual", func(s *groupBuilder) {
+			s.heartbeat(s.owner(), 1)
+			s.Late, s.Age, s.Unchanged = true, 53*time.Second, 53*time.Second
+		}, `
+			info stalled: lag is 95, and the oldest uncommitted message is 53s old
+			This is normal if the application commits in batches or has slow handlers. It becomes an error after StallTimeout or, without that option, once it is unusually long and over a minute.`},
 		{"stuck with messages in flight", func(s *groupBuilder) { s.heartbeat(s.owner(), 1); s.Late, s.Unchanged = true, 2*time.Minute }, `
 			error stuck: the committed offset has been 5 for at least 2m0s, and a has messages in flight
 			The application has probably not committed that message. Look for a hung handler or a missing Commit. If the owner's other partitions advance, this one may only be waiting for its turn. In that case, add workers or make the handler faster.`},

@@ -11,19 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
-
-	"github.com/kafka-marshal/marshal/testutil/secure"
 )
-
-// allow grants the limited user an operation on some resources.
-func (s *fixture) allow(op sarama.AclOperation, kind sarama.AclResourceType, names ...string) {
-	s.t.Helper()
-	acl := &sarama.Acl{Principal: "User:" + secure.Limited, Host: "*", Operation: op, PermissionType: sarama.AclPermissionAllow}
-	for _, name := range names {
-		resource := sarama.Resource{ResourceType: kind, ResourceName: name, ResourcePatternType: sarama.AclPatternLiteral}
-		require.NoError(s.t, s.admin.CreateACLs([]*sarama.ResourceAcls{{Resource: resource, Acls: []*sarama.Acl{acl}}}))
-	}
-}
 
 // requestor returns a client for raw requests. Unlike the fixture's admin client, it avoids stopped brokers.
 func (s *fixture) requestor() kmsg.Requestor {

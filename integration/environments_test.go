@@ -176,10 +176,6 @@ func (c cluster) test(t *testing.T) {
 	}
 }
 
-func listener(t *testing.T, kind secure.Kind) []string {
-	return strings.Split(strings.TrimSpace(kafkaScript(t, "addrs", string(kind))), ",")
-}
-
 func authority() string { return filepath.Join(os.Getenv("KAFKA_LAB"), "tls") }
 
 // logIn makes both groups connect with TLS and SASL.

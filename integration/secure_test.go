@@ -41,12 +41,38 @@ func requireSecureListeners(t *testing.T) {
 	}
 }
 
+// listener returns the addresses of the brokers' listeners of one kind.
+func listener(t *testing.T, kind secure.Kind) []string {
+	return strings.Split(strings.TrimSpace(kafkaScript(t, "addrs", string(kind))), ",")
+}
+
+// allow grants the limited user an operation on some resources.
+func (s *fixture) allow(op sarama.AclOperation, kind sarama.AclResourceType, names ...string) {
+	s.t.Helper()
+	acl := &sarama.Acl{Principal: "User:" + secure.Limited, Host: "*", Operation: op, PermissionType: sarama.AclPermissionAllow}
+	for _, name := range names {
+		resource := sarama.Resource{ResourceType: kind, ResourceName: name, ResourcePatternType: sarama.AclPatternLiteral}
+		require.NoError(s.t, s.admin.CreateACLs([]*sarama.ResourceAcls{{Resource: resource, Acls: []*sarama.Acl{acl}}}))
+	}
+}
+
+// revoke deletes all of the limited user's ACLs on a topic.
+func (s *fixture) revoke(topic string) {
+	s.t.Helper()
+	deleted, err := s.admin.DeleteACL(sarama.AclFilter{
+		ResourceType: sarama.AclResourceTopic, ResourceName: &topic, ResourcePatternTypeFilter: sarama.AclPatternLiteral,
+		Principal: new("User:" + secure.Limited), Operation: sarama.AclOperationAny, PermissionType: sarama.AclPermissionAllow,
+	}, false)
+	require.NoError(s.t, err)
+	require.NotEmpty(s.t, deleted)
+}
+
 func openSecure(t *testing.T, kind secure.Kind) *secure.Brokers {
 	dir := filepath.Join(os.Getenv("KAFKA_LAB"), "tls")
 	a, err := testutil.LoadAuthority(dir)
 	require.NoError(t, err)
 	b := &secure.Brokers{
-		Addrs:      strings.Split(strings.TrimSpace(kafkaScript(t, "addrs", string(kind))), ","),
+		Addrs:      listener(t, kind),
 		AdminAddrs: realBrokers(), Admin: sarama.NewConfig(), Authority: a, Session: 3 * time.Second, Renewable: 30 * time.Second, TTL: 3 * time.Second, Tokens: true,
 	}
 	b.Admin.Version = sarama.V3_6_0_0

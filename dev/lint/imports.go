@@ -83,7 +83,7 @@ var layout = map[string]placement{
 	"clientconfig":     {layer: userLayer},
 	"compat":           {layer: userLayer, peers: []string{"testutil", "compat"}},
 	"examples":         {layer: userLayer, peers: []string{"clientconfig", "testutil"}},
-	"integration":      {layer: userLayer, peers: []string{"clientconfig", "testutil", "integration"}},
+	"integration":      {layer: userLayer, peers: []string{"clientconfig", "statuspage", "testutil", "integration"}},
 	"marshal":          {layer: userLayer, peers: []string{"statuspage", "clientconfig", "testutil", "marshal/internal"}},
 	"statuspage":       {layer: userLayer},
 	"test":             {layer: userLayer, peers: []string{"testutil", "test"}},

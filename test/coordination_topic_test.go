@@ -425,8 +425,8 @@ func TestARefusedJoinIsReportedAndMakesTheMemberUnhealthy(t *testing.T) {
 		b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: marshal.MarshalTopic, Err: kerr.MessageTooLarge, Count: 2})
 		b.consumer(m, marshal.ConsumerOptions{}, "t")
 		heard.waitText(t, marshal.Trouble, "raise max.message.bytes")
-		heard.waitText(t, marshal.Trouble, "use fewer topics")
-		assert.ErrorContains(t, m.Healthy(), "use fewer topics")
+		heard.waitText(t, marshal.Trouble, "give each member fewer topics")
+		assert.ErrorContains(t, m.Healthy(), "give each member fewer topics")
 		assert.Zero(t, claimCount(m))
 	})
 }

@@ -42,6 +42,9 @@ var phrases = []string{
 	"use the same ClaimEntireTopic on all members", "a forwarder claims single partitions, so make the other members do the same",
 	", or with a higher MaxBufferedBytes", "",
 	"; raise MaxBatchBytes", "; a forwarder cannot read it, so pass it with marshal seek",
+	"RunOptions.MaxOutage is", "-max-outage is",
+	"a time.Duration counts nanoseconds, so write the unit", "check the unit",
+	" * time.Second", "s",
 
 	// These name what replaces a property in the file of -config.
 	"use ConsumerOptions.StartOffset and OnOutOfRange", "use -start",

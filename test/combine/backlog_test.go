@@ -19,7 +19,7 @@ import (
 // largeBatches is a backlog whose first batches need nearly twice the default MaxBufferedBytes.
 var largeBatches = backlog{Partitions: 120, Batches: 2, Sizes: []int{900 * kB}, Message: 50 * kB}
 
-const memoryAdvice = "raise MaxBufferedBytes"
+const memoryAdvice = "record batches do not all fit"
 
 func (b backlog) with(change func(*backlog)) backlog {
 	change(&b)

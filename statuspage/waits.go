@@ -23,10 +23,10 @@ func isWaitNotice(p marshal.Problem) bool {
 	return p.Severity == diagnose.Info && isWait(marshal.ConditionKind(p.Code))
 }
 
-// A waitMemory remembers the waits that owners have reported, until their messages are committed. A report
-// ends with its claim or its handler call, and the next one takes seconds to appear. So a group that hangs
-// would otherwise look healthy after each restart, handover or retry. The list and the groups' pages share
-// one waitMemory, so that they agree.
+// A waitMemory remembers the waits and failures that owners have reported, until their messages are committed.
+// A report ends with its claim or its handler call, the next one takes seconds to appear, and Admin notices a
+// message by itself only at diagnose.Patience. So a group would otherwise look healthy after each restart,
+// handover or retry. The list and the groups' pages share one waitMemory, so that they agree.
 type waitMemory struct {
 	mu     sync.Mutex
 	groups map[string]map[partitionID]wait // only those that have a wait
@@ -46,7 +46,7 @@ func (m *waitMemory) update(group string, partitions []partitionView) map[partit
 	waits := map[partitionID]wait{}
 	for _, p := range partitions {
 		w, known := m.groups[group][p.partitionID]
-		if isWait(p.condition.Kind) {
+		if k := p.condition.Kind; isWait(k) || k == marshal.ConditionRetrying || k == marshal.ConditionBlocked {
 			w, known = wait{p.condition, p.Next}, true
 		}
 		if known && p.Lag != 0 && w.next <= p.Next && p.Next <= w.Offset {
@@ -78,9 +78,13 @@ func (m *waitMemory) addNotices(s *marshal.GroupState, partitions []partitionVie
 }
 
 func (w wait) notice(p *partitionView, now time.Time) marshal.Problem {
+	what := "waiting for the application"
+	if !isWait(w.Kind) {
+		w.Kind, what = marshal.ConditionStalled, "failing"
+	}
 	return marshal.Problem{
 		Code: string(w.Kind), Severity: diagnose.Info, Topic: p.Topic, Partition: p.Partition, Client: p.Owner,
-		Text:   fmt.Sprintf("offset %d was waiting for the application %v ago, and is not committed yet", w.Offset, elapsed(w.Since, now)),
+		Text:   fmt.Sprintf("offset %d was %s %v ago, and is not committed yet", w.Offset, what, elapsed(w.Since, now)),
 		Advice: "This notice ends with that commit. A restart, a handover or a retry does not show that the application works again.",
 	}
 }

@@ -3,6 +3,7 @@ package stalls
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/consume/fetch"
@@ -60,13 +61,23 @@ type lastOverdue struct {
 // counts as overdue at half the age of the oldest. The last one must be well beyond that. Otherwise messages are
 // still piling up, as in a healthy buffer or in a queue behind the oldest. Such a queue also stops growing
 // once its partition is full.
+//
+// If that last message has been skipped, the others are good. It is then m.stuckOn, until they are committed.
 func (m *Monitor) findOverdue(parts []*Partition, now time.Duration) lastOverdue {
 	oldest, limit := oldestOf(parts), cmp.Or(m.config.StallTimeout, extension.MaxStall)
+	if !m.stuckOn.follows(oldest) {
+		m.stuckOn = nil
+	}
 	if oldest == nil || oldest.seen.Batch || now-oldest.seen.Since < min(extension.MinStall, limit) {
 		return lastOverdue{}
 	}
 	stopped := !m.awaited && now-m.last.at >= min(extension.MinStall, limit/2)
-	if m.last.p != nil && (stopped || !m.isPassed(oldest, now) || m.skippedSince(m.last.at)) { // no reader seems to go on
+	switch {
+	case m.last.p != nil && stopped:
+		return lastOverdue{}
+	case m.stuckOn != nil:
+		return lastOverdue{applies: true}
+	case m.last.p != nil && (!m.isPassed(oldest, now) || m.skippedSince(m.last.at)): // no reader seems to go on
 		return lastOverdue{}
 	}
 	last, several := lastOverdue{applies: true}, false
@@ -83,11 +94,34 @@ func (m *Monitor) findOverdue(parts []*Partition, now time.Duration) lastOverdue
 			}
 		}
 	}
+	skip := m.skipped.Load()
+	skipped := skip.follows(oldest) && cmp.Or(skip.delivery.Compare(last.Delivery), cmp.Compare(skip.at, last.Offset)) >= 0
+	if skipped {
+		last.Delivery = skip.delivery
+	}
 	pilingUp := now-last.At < age+age/2 || oldest.Buffer.Full() && !oldest.Buffer.Status().Passed
-	if !several || pilingUp || m.skippedSince(oldest.seen.Since) { // after a skip, the last one is a good one
+	if skipped && !pilingUp && m.othersGoOn(parts, skip) {
+		m.stuckOn = skip
+	}
+	if !several || pilingUp || skipped {
 		last.p = nil
 	}
 	return last
+}
+
+// follows reports whether the application took a skipped message after the oldest one of p. Both may be nil.
+func (h *Hang) follows(p *Partition) bool {
+	return h != nil && p != nil && p.seen.Since <= h.delivery.At
+}
+
+// othersGoOn reports whether readers have passed a skipped message. Otherwise the application may be one idle
+// loop with a buffer. isPassed cannot tell, because it takes the skip for a commit.
+func (m *Monitor) othersGoOn(parts []*Partition, skip *Hang) bool {
+	named := m.overdue.p != nil && m.overdue.Delivery == skip.delivery
+	return named || m.conditions.committedAt-skip.since >= extension.MinStall || slices.ContainsFunc(parts, func(p *Partition) bool {
+		status := p.Buffer.Status()
+		return p.seen.Newest > skip.delivery.At && status.Taken-status.Pending > 1
+	})
 }
 
 // oldestOf returns the partition with the oldest message in flight. It returns nil if there is none, and under Run.
@@ -142,6 +176,8 @@ func (m *Monitor) remarks(waits bool) (remarks []extension.Condition) {
 	}
 	if waits && skipped != nil && !m.awaited && w.now-skipped.since >= extension.MinStall {
 		add(extension.StuckAfterSkip, skipped)
+	} else if waits && m.stuckOn != nil {
+		add(extension.StuckAfterSkip, m.stuckOn)
 	}
 	if r, ok := m.lastTaken(0, w.wallAtZero); ok && (hung != nil || waits && (m.overdue.applies || w.now-m.last.at >= extension.MinStall)) {
 		remarks = append(remarks, r.Condition())

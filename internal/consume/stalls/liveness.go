@@ -7,6 +7,7 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/sentinel"
+	"github.com/kafka-marshal/marshal/internal/window"
 )
 
 // Liveness tracks whether the application is still reading, even after the partition on which it
@@ -34,6 +35,8 @@ type Hang struct {
 	key   lease.Key
 	at    int64
 	since time.Duration // Mono
+
+	delivery window.Delivery // only of a skipped message
 }
 
 // Touch records a sign of life: the application polls, receives or commits.
@@ -55,8 +58,8 @@ func (l *Liveness) NoteHang(h *Hang) {
 }
 
 // NoteSkip records that an operator has skipped a message that the application has.
-func (l *Liveness) NoteSkip(k lease.Key, offset int64, now time.Duration) {
-	l.skipped.Store(&Hang{key: k, at: offset, since: now})
+func (l *Liveness) NoteSkip(k lease.Key, d window.Delivery, now time.Duration) {
+	l.skipped.Store(&Hang{key: k, at: d.Offset, since: now, delivery: d})
 	l.doubts.Or(doubtSkipped)
 }
 

@@ -62,7 +62,8 @@ type Monitor struct {
 
 	last         lastTaken
 	overdue      lastOverdue
-	awaited      bool // a reader may be waiting for a message
+	stuckOn      *Hang // a skipped message that still hangs one reader of a pool
+	awaited      bool  // a reader may be waiting for a message
 	warnedOfPace bool
 }
 

@@ -33,13 +33,14 @@ func holds(s *marshal.GroupState, shown []marshal.Problem) (codes []string) {
 	if slices.ContainsFunc(shown, isWaitNotice) {
 		codes = append(codes, waitingForApplication)
 	}
-	problems := slices.Concat(s.Problems, pauses(s))
-	for _, code := range []string{"paused", "paused_locally", "drained", "partition_unknown"} {
-		if slices.ContainsFunc(problems, func(p marshal.Problem) bool { return p.Code == code }) {
-			codes = append(codes, code)
-		}
-	}
-	return codes
+	return append(codes, codesAmong(slices.Concat(s.Problems, pauses(s)), "paused", "paused_locally", "drained", "partition_unknown")...)
+}
+
+// codesAmong returns those of the codes that a notice has.
+func codesAmong(problems []marshal.Problem, codes ...string) []string {
+	return slices.DeleteFunc(codes, func(code string) bool {
+		return !slices.ContainsFunc(problems, func(p marshal.Problem) bool { return p.Code == code && p.Severity == diagnose.Info })
+	})
 }
 
 // mergeStopped makes one problem of the partitions of a group that has no running worker.

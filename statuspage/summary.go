@@ -15,6 +15,7 @@ type summaryView struct {
 	Errors     int      `json:"errors"`
 	Warnings   int      `json:"warnings"`
 	Holds      []string `json:"holds,omitempty"`
+	Notices    []string `json:"notices,omitempty"` // the codes of its intended waits
 	backlog
 }
 
@@ -26,6 +27,7 @@ func summarize(ctx context.Context, src source, group string, waits *waitMemory)
 	partitions := partitionViews(&s, groupLoad{})
 	problems := shownProblems(&s, partitions, waits)
 	v := summaryView{Members: running(&s), Partitions: len(partitions), Lag: unknown, Holds: holds(&s, problems), backlog: totalBacklog(partitions)}
+	v.Notices = codesAmong(problems, "delayed", "batching", "rate_limited")
 	for _, p := range partitions {
 		if v.Lag = addKnown(v.Lag, p.Lag); p.Owner != "" && p.Expired == 0 {
 			v.Owned++

@@ -68,10 +68,10 @@ function status({ time, members, failure }) {
 function problems(g, now) {
   if (!g.time) return UNKNOWN;
   const trouble = g.errors + g.warnings;
-  if (trouble === 0 && !g.holds) return g.members > 0 && !isOld(g, now) && noLettersWait(g.letters, now) ? badge("ok", "None") : "None";
-  const severity = urgency(g) > urgencyOf("unreadable") ? "error" : "warning";
-  const holds = g.holds?.map((code, i) => [trouble + i > 0 && " ", badge("info", codeLabel(code))]);
-  return [trouble > 0 && badge(severity, count(trouble, "problem")), holds];
+  const badges = [...g.holds ?? [], ...g.notices ?? []].map((code) => badge("info", codeLabel(code)));
+  if (trouble > 0) badges.unshift(badge(g.errors > 0 ? "error" : "warning", count(trouble, "problem")));
+  else if (!g.holds) badges.unshift(g.members > 0 && !isOld(g, now) && noLettersWait(g.letters, now) ? badge("ok", "None") : "None");
+  return badges.map((item, i) => [i > 0 && " ", item]);
 }
 
 function deadLetters({ letters }, now) {

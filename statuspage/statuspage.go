@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
 const (
@@ -100,7 +101,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *handler) serveGroup(w http.ResponseWriter, r *http.Request, name, data string) {
-	if name == "" || len(name) > maxTextBytes || len(h.allowed) > 0 && !slices.Contains(h.allowed, name) {
+	if name == "" || len(name) > lease.MaxLabel || len(h.allowed) > 0 && !slices.Contains(h.allowed, name) {
 		fail(w, http.StatusNotFound, "This page does not show that group.")
 		return
 	}

@@ -84,7 +84,7 @@ func unmeasured(partitions []partitionView) []marshal.Problem {
 }
 
 // isUnmeasured leaves out a partition without an owner, which has a problem anyway and may not exist.
-func (p *partitionView) isUnmeasured() bool { return p.Owner != "" && p.Partition >= 0 && p.End < 0 }
+func (p *partitionView) isUnmeasured() bool { return p.Owner != "" && p.End < 0 }
 
 // pauses has one entry for each pause, however many partitions it matches at present. It leaves out the
 // pauses of topics that the group has dropped, which hold nothing back.

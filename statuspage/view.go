@@ -188,7 +188,7 @@ func partitionViews(s *marshal.GroupState, load groupLoad) []partitionView {
 			}
 			views = append(views, v)
 		}
-		if len(k.Parts) == 0 {
+		if k.Partition >= 0 { // a topic that does not exist has a key, but no partition
 			add(k.Partition, k.Next, k.End, newBacklog(k.Unfinished, k.LagTime))
 		}
 		for i, next := range k.Parts {

@@ -27,7 +27,7 @@ With -o json, the output is an array of objects:
   "group", "topics"      its name, and the topics that it consumes or has offsets for
   "status"               running, stopped or unreadable
   "members"              the number of running workers; a silent one counts until its lease expires
-  "partitions", "owned"  how many partitions it has, and how many of them have an owner
+  "partitions", "owned"  how many partitions it has, and how many of them have an owner with a lease
   "lag"                  the sum over the partitions whose lag is known
   "unfinished"           the same without the messages that Run has finished out of order
   "lag_ns"               the age of the oldest unfinished message, or -1 if it is unknown
@@ -97,8 +97,9 @@ func summarize(s *marshal.GroupState) groupSummary {
 	if s.Unreadable != "" {
 		sum.Status = "unreadable"
 	}
+	expired := map[string]bool{}
 	for _, in := range s.Instances {
-		if !in.Parked && !in.Overdue && !ctl.IsCommand(in.Client) {
+		if expired[in.Instance] = in.Overdue; !in.Parked && !in.Overdue && !ctl.IsCommand(in.Client) {
 			sum.Status = "running"
 			sum.Members++
 			if in.Status == "silent" {
@@ -117,7 +118,7 @@ func summarize(s *marshal.GroupState) groupSummary {
 		sum.Lag += max(k.Lag, 0)
 		sum.Unfinished += max(k.Unfinished, 0)
 		sum.LagTime = max(sum.LagTime, k.LagTime)
-		if k.Instance != "" {
+		if k.Instance != "" && !expired[k.Instance] {
 			sum.Owned += len(next)
 		}
 	}

@@ -148,7 +148,12 @@ type forwarder struct {
 }
 
 func startForwarder(t *testing.T, args ...string) *forwarder {
-	ctx, cancel := context.WithCancel(commandContext(t))
+	return startForwarderIn(commandContext(t), t, args...)
+}
+
+// startForwarderIn is like startForwarder, but uses the network of ctx.
+func startForwarderIn(ctx context.Context, t *testing.T, args ...string) *forwarder {
+	ctx, cancel := context.WithCancel(ctx)
 	w, code := &forwarder{stderr: &sharedWriter{w: new(bytes.Buffer)}, signal: cancel}, make(chan int, 1)
 	go func() { code <- run(ctx, append([]string{"forward"}, args...), io.Discard, w.stderr) }()
 	w.stop = sync.OnceValue(func() int { cancel(); return <-code })
@@ -168,12 +173,17 @@ func (w *forwarder) log() string {
 
 // forward starts an HTTP service, and a forwarder that posts the fleet's 120 messages to it.
 func (f *fleet) forward(service http.HandlerFunc, args ...string) *forwarder {
+	return startForwarder(f.t, append(args, "-brokers", f.Addrs()[0], "-group", "orders", "-topic", "orders", "-url", f.serve(service))...)
+}
+
+// serve starts an HTTP service, and returns its URL.
+func (f *fleet) serve(service http.HandlerFunc) string {
 	listener, err := memnet.Of(f.t).Listen("tcp", "127.0.0.1:0")
 	require.NoError(f.t, err)
 	server := &httptest.Server{Listener: listener, Config: &http.Server{Handler: service}}
 	server.Start()
 	f.t.Cleanup(server.Close)
-	return startForwarder(f.t, append(args, "-brokers", f.Addrs()[0], "-group", "orders", "-topic", "orders", "-url", server.URL+"/in?key=secret")...)
+	return server.URL + "/in?key=secret"
 }
 
 // waitForWhy waits until the output of marshal why contains text, and returns that output.

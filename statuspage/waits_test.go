@@ -13,7 +13,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
+	"github.com/kafka-marshal/marshal/testutil"
 )
 
 // A viewing is what a group's page and its row in the list have shown.
@@ -117,8 +120,11 @@ func TestHealthyLoopStaysGreen(t *testing.T) {
 			var colours []string
 			for range 2 * time.Minute / sampleInterval {
 				v := watch(t, h, sampleInterval)
-				require.Empty(t, v.last.Holds)
 				require.Equal(t, v.page, v.list)
+				if len(v.last.Holds) > 0 { // a backlog can begin as a notice
+					require.GreaterOrEqual(t, v.last.LagTime, diagnose.Patience.Milliseconds())
+					continue
+				}
 				colours = slices.Compact(append(colours, v.page...))
 			}
 			assert.Equal(t, c.colours, colours)
@@ -136,6 +142,63 @@ func TestLoopThatCommitsInBatchesIsBlueOnlyAtFirst(t *testing.T) {
 		assert.Equal(t, []string{"blue", "green"}, watch(t, h, 3*period+2*time.Second).colours())
 		assert.Equal(t, []string{"green"}, watch(t, h, 2*period).colours())
 	})
+}
+
+func TestLoopWithLongBatchesHasANoticeButNoWarning(t *testing.T) {
+	memnet.Simulate(t, func(t *testing.T) {
+		const period, batches = 30 * time.Second, 5 // the worker knows the pace after three
+		broker := startBroker(t, 0)
+		logger, logs := testenv.CaptureLogs(t)
+		startLoop(t, broker, "w1", committingEvery(t, period), marshal.WithLogger(logger))
+		produceEvery(t, broker, 1300*time.Millisecond)
+		h := New(dialAdmin(t, broker), "billing")
+		time.Sleep(period/2 + 250*time.Millisecond) // so that no sample coincides with a commit
+		atStart := len(logs.Lines())
+		for range (batches*period - period/2) / (2 * sampleInterval) {
+			time.Sleep(sampleInterval)
+			v, allowed := watch(t, h, sampleInterval), []string{"blue", "green"}
+			if v.last.LagTime > diagnose.Patience.Milliseconds() {
+				allowed = []string{"blue"}
+			}
+			require.Subset(t, allowed, v.colours(), "with a lag time of %d ms", v.last.LagTime)
+		}
+		reminders := logs.Count("warning", "is still uncommitted after")
+		assert.LessOrEqual(t, reminders, 4*batches, "one for each partition and batch")
+		assert.Len(t, logs.Lines(), atStart+reminders)
+	})
+}
+
+// Such a group is behind whenever it has a lag, and green in between.
+func TestLoopThatKeepsUpWithOldMessagesHasNoNotice(t *testing.T) {
+	for name, c := range map[string]struct {
+		body  func(*testing.T) func(*marshal.Message)
+		every time.Duration // a message arrives
+	}{
+		"a commit each second": {func(t *testing.T) func(*marshal.Message) { return committingEvery(t, time.Second) }, 1700 * time.Millisecond},
+		"a slow handler":       {func(*testing.T) func(*marshal.Message) { return committingAfter(2 * time.Second) }, 4700 * time.Millisecond},
+	} {
+		memnet.SimulateSubtest(t, name, func(t *testing.T) {
+			broker := startBroker(t, 0)
+			startLoop(t, broker, "w1", c.body(t))
+			h := New(dialAdmin(t, broker), "billing")
+			time.Sleep(1030 * time.Millisecond) // so that no write, commit or sample coincides with another
+			repeat(t, c.every, func() {
+				_, err := broker.Produce("pay", 0, testutil.Message{Time: time.Now().Add(-24 * time.Hour)})
+				assert.NoError(t, err)
+			})
+			time.Sleep(30 * time.Millisecond)
+			green := 0
+			for range 40 {
+				v := watch(t, h, sampleInterval)
+				require.Empty(t, v.last.Holds)
+				if v.last.Partitions[0].Lag == 0 {
+					require.Equal(t, []string{"green"}, v.colours())
+					green++
+				}
+			}
+			assert.GreaterOrEqual(t, green, 20, "half of the samples")
+		})
+	}
 }
 
 func TestWaitIsRememberedOnlyWhileItsMessageIsUncommitted(t *testing.T) {

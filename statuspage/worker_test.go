@@ -28,10 +28,10 @@ func startWorker(t *testing.T, broker *testutil.Cluster, client, group string, h
 }
 
 // startLoop runs a channel loop of the group "billing" until its worker is terminated.
-func startLoop(t *testing.T, broker *testutil.Cluster, client string, receive func(*marshal.Message)) *marshal.Marshaler {
+func startLoop(t *testing.T, broker *testutil.Cluster, client string, receive func(*marshal.Message), options ...marshal.Option) *marshal.Marshaler {
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
-	m, c := startConsumer(t, broker, client, "billing")
+	m, c := startConsumer(t, broker, client, "billing", options...)
 	running.Go(func() {
 		for msg := range c.ConsumeChannel() {
 			receive(msg)
@@ -90,7 +90,7 @@ func repeat(t *testing.T, period time.Duration, do func()) {
 }
 
 func startConsumer(t *testing.T, broker *testutil.Cluster, client, group string, options ...marshal.Option) (*marshal.Marshaler, *marshal.Consumer) {
-	options = append(options, marshal.WithSaramaConfig(broker.Config(client)), marshal.WithLogger(testutil.Logger(t)))
+	options = append([]marshal.Option{marshal.WithSaramaConfig(broker.Config(client)), marshal.WithLogger(testutil.Logger(t))}, options...)
 	m, err := marshal.NewMarshaler(client, group, broker.Addrs(), options...)
 	require.NoError(t, err)
 	t.Cleanup(m.Terminate)

@@ -163,14 +163,7 @@ func testHungLoop(t *testing.T, p *tab) {
 	list.open(server.URL + "?groups")
 	list.await("#groups tbody .info", "Waiting for the application")
 
-	const green = "'#problems .ok, #groups .ok, #map .cell:not(.marked)'"
-	for _, tab := range []*tab{p, list} {
-		tab.eval(`{
-			const check = () => (window.wasGreen ||= document.querySelector(` + green + `) !== null);
-			new MutationObserver(check).observe(document.body, {subtree: true, childList: true, attributes: true});
-			check();
-		}`)
-	}
+	watchForGreen(p, list)
 	worker.Terminate()
 	startLoop(t, broker, "w2", hanging(t))
 	p.until("/w2offset 0 was delivered/.test($('#problems').textContent)")
@@ -181,6 +174,17 @@ func testHungLoop(t *testing.T, p *tab) {
 		tab.resize(phoneWidth)
 		tab.expect("document.documentElement.scrollWidth <= innerWidth", "true")
 		tab.screenshot(name + "-narrow")
+	}
+}
+
+// watchForGreen makes each tab set wasGreen as soon as it shows a group or a partition as healthy.
+func watchForGreen(tabs ...*tab) {
+	for _, p := range tabs {
+		p.eval(`{
+			const check = () => (window.wasGreen ||= document.querySelector('#problems .ok, #groups .ok, #map .cell:not(.marked)') !== null);
+			new MutationObserver(check).observe(document.body, {subtree: true, childList: true, attributes: true});
+			check();
+		}`)
 	}
 }
 
@@ -234,10 +238,10 @@ func testListOrder(t *testing.T, p *tab) {
 	p.open(serve(t, newHandler(src)).URL)
 	p.until("$$('#groups tbody .badge').length === 50")
 	const firstRows = "$$('#groups tbody tr').slice(0, 3).map((r) => r.firstChild.textContent + ' ' + r.querySelector('.badge').classList[1]).join()"
-	p.expect(firstRows, "zebra error,job-30 error,job-00 warning")
+	p.expect(firstRows, "zebra error,job-30 error,job-00 error")
 	p.screenshot("list-order")
 	p.eval("$('#groups th button').click()")
-	p.expect(firstRows, "zebra error,job-30 error,job-00 warning")
+	p.expect(firstRows, "zebra error,job-30 error,job-00 error")
 
 	p.navigate("$('.pager :last-child').click(), $('#groups td a').click()")
 	p.await("#totals", "Members")

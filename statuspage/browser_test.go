@@ -35,6 +35,9 @@ func TestBrowser(t *testing.T) {
 		"details follow the filter": testDetailsFollowFilter, "details on a phone": testDetailsOnPhone, "exact name": testExactName,
 		"exact group name": testExactGroupName, "link on a phone": testLinkOnPhone, "counts of one": testCountsOfOne,
 		"expired leases": testExpiredLeases,
+
+		"repeated hangs": testRepeatedHangs, "restart with a failing message": testRestartWithFailingMessage, "skip in a pool": testSkipInPool,
+		"stopped group": testStoppedGroup, "deleted topic": testDeletedTopic, "unusual names": testUnusualNames, "intended wait": testIntendedWait,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, browser.newTab(t)) })
 	}

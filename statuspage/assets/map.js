@@ -22,7 +22,7 @@ export const isSelected = (p) => p.name === choices.selected || `${p.topic}/*` =
 
 export function mapView(state, history) {
   if (state.partitions.length === 0) {
-    return section("partitions", "Partitions", null, note("No partitions. They appear when a member subscribes to a topic."));
+    return section("partitions", "Partitions", null, note("No partitions. They appear when a member subscribes to a topic that exists."));
   }
   const partitions = filteredPartitions(state);
   const selected = state.partitions.find(isSelected);

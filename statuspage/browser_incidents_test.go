@@ -112,7 +112,7 @@ func testOnlyWorkerDies(t *testing.T, p *tab) {
 	p.open(serve(t, New(dialAdmin(t, broker))).URL)
 	p.await("#totals", "4 of 4 owned")
 	defer broker.Faults().Add(testutil.Fault{Client: "w1*", Do: testutil.Cut}).Remove()
-	p.await("#problems", "no worker is running")
+	p.await("#problems", "the lease of w1 has expired")
 	p.expect("$$('#map .cell.error').length", "4")
 }
 
@@ -126,7 +126,7 @@ func testExpiredLeases(t *testing.T, p *tab) {
 	const ongoing = "$$('.lane .bar').filter((bar) => parseFloat(bar.style.left) + parseFloat(bar.style.width) > 99.99).length"
 	p.until(ongoing + " === 4")
 	defer broker.Faults().Add(testutil.Fault{Client: "w1*", Do: testutil.Cut}).Remove()
-	p.await("#problems", "no worker is running")
+	p.await("#problems", "the lease of w1 has expired")
 	require.Equal(t, "0 of 4 owned", p.eval("$$('#totals dd')[1].textContent"))
 	p.until(ongoing + " === 0")
 	p.expect("$$('.lane .bar').length", "4")

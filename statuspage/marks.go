@@ -63,8 +63,6 @@ func explains(p marshal.Problem, condition marshal.ConditionKind) bool {
 // partition's condition is part of such a problem.
 func affects(code string, p *partitionView, shares bool) bool {
 	switch code {
-	case groupStopped:
-		return true
 	case lagUnknown:
 		return p.isUnmeasured()
 	case "notice":

@@ -12,16 +12,13 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
-// The codes of problems that only the page has.
-const (
-	groupStopped = "group_stopped"
-	lagUnknown   = "lag_unknown"
-)
+// lagUnknown is the code of a problem that only the page has.
+const lagUnknown = "lag_unknown"
 
 // shownProblems returns the problems that the page lists, the most severe first, and marks the partitions with them.
 func shownProblems(s *marshal.GroupState, partitions []partitionView, waits *waitMemory) []marshal.Problem {
 	others := slices.DeleteFunc(slices.Clone(s.Problems), func(p marshal.Problem) bool { return p.Code == "paused" })
-	problems := slices.Concat(mergeStopped(s, others), unmeasured(partitions), pauses(s), unreportedDrains(s))
+	problems := slices.Concat(others, unmeasured(partitions), pauses(s), unreportedDrains(s))
 	slices.SortStableFunc(problems, func(a, b marshal.Problem) int { return diagnose.CompareSeverity(a.Severity, b.Severity) })
 	markPartitions(partitions, problems, s.Instances)
 	return waits.addNotices(s, partitions, problems)
@@ -41,25 +38,6 @@ func codesAmong(problems []marshal.Problem, codes ...string) []string {
 	return slices.DeleteFunc(codes, func(code string) bool {
 		return !slices.ContainsFunc(problems, func(p marshal.Problem) bool { return p.Code == code && p.Severity == diagnose.Info })
 	})
-}
-
-// mergeStopped makes one problem of the partitions of a group that has no running worker.
-func mergeStopped(s *marshal.GroupState, problems []marshal.Problem) []marshal.Problem {
-	lacksWorker := func(p marshal.Problem) bool {
-		return slices.Contains([]string{"no_workers", "owner_dead", "owner_parked"}, p.Code)
-	}
-	worst := slices.IndexFunc(problems, lacksWorker)
-	if worst < 0 || running(s) > 0 {
-		return problems
-	}
-	stopped := problems[worst]
-	stopped.Code, stopped.Topic, stopped.Partition, stopped.Client = groupStopped, "", -1, ""
-	stopped.Text = "no worker is running"
-	if all := workers(s); len(all) > 0 {
-		last := slices.MaxFunc(all, func(a, b marshal.InstanceState) int { return a.LastHeartbeat.Compare(b.LastHeartbeat) })
-		stopped.Text += fmt.Sprintf("; the last heartbeat was %v ago, from %s", elapsed(last.LastHeartbeat, s.Time), last.Client)
-	}
-	return slices.Insert(slices.DeleteFunc(problems, lacksWorker), worst, stopped)
 }
 
 // unmeasured reports the partitions that Admin could not check for a backlog.

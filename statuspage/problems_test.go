@@ -27,21 +27,12 @@ func marksOf(v stateView) (marks []string) {
 	return marks
 }
 
-func TestStoppedGroupIsShownAsOneProblem(t *testing.T) {
+func TestCommandDoesNotCountAsAWorker(t *testing.T) {
 	src := newFakeSource(1, 1, 3)
-	for i, code := range []string{"no_workers", "owner_dead", "owner_dead"} {
-		src.state.Problems = append(src.state.Problems, marshal.Problem{Code: code, Severity: "error", Topic: "topic-0", Partition: int32(i)})
-	}
-	assert.Len(t, getView[stateView](t, newHandler(src), stateURL).Problems, 3, "a worker is running")
-
 	src.state.Instances[0].Overdue = true
-	src.state.Instances = append(src.state.Instances, marshal.InstanceState{Client: "marshal-replay-YUTC2JWV", Status: "alive", LastHeartbeat: time.Now().Add(time.Second)})
-	assert.Zero(t, listed(t, newHandler(src, "billing"))[0].Members, "a marshal command must not count as a worker")
-	v := getView[stateView](t, newHandler(src), stateURL)
-	assert.Len(t, v.Members, 1)
-	require.Len(t, v.Problems, 1)
-	assert.Contains(t, v.Problems[0].Text, "from worker-0")
-	assert.Equal(t, []string{groupStopped, groupStopped, groupStopped}, marksOf(v))
+	src.state.Instances = append(src.state.Instances, marshal.InstanceState{Client: "marshal-replay-YUTC2JWV", Status: "alive"})
+	assert.Zero(t, listed(t, newHandler(src, "billing"))[0].Members)
+	assert.Len(t, getView[stateView](t, newHandler(src), stateURL).Members, 1)
 }
 
 // Admin merges the problems of several partitions into one, which names none of them.

@@ -50,13 +50,10 @@ func markPartitions(partitions []partitionView, problems []marshal.Problem, memb
 // explains reports whether a partition's own problem accounts for its condition. If none does, the
 // condition has a cause in common with others, and so is part of a problem of the group.
 func explains(p marshal.Problem, condition marshal.ConditionKind) bool {
-	switch p.Code {
-	case "rate_limited", "delayed", "batching", "behind":
+	if hasCode(p, diagnose.RateLimited, diagnose.Delayed, diagnose.Batching, diagnose.Behind) {
 		return condition == marshal.ConditionThrottled
-	case "paused_locally", "postponed", "owner_dead", "owner_parked":
-		return true
 	}
-	return p.Code == string(condition)
+	return p.Code == string(condition) || hasCode(p, diagnose.PausedLocally, diagnose.Postponed, diagnose.OwnerDead, diagnose.OwnerParked)
 }
 
 // affects reports whether a problem of the group applies to a partition. shares says that the
@@ -65,9 +62,9 @@ func affects(code string, p *partitionView, shares bool) bool {
 	switch code {
 	case lagUnknown:
 		return p.isUnmeasured()
-	case "notice":
+	case diagnose.Notice.String():
 		return false
-	case "dead_lettering":
+	case diagnose.DeadLettering.String():
 		return shares && (p.condition.Kind == marshal.ConditionDeadLettering || p.condition.Kind == "")
 	}
 	return shares && p.condition.Kind != marshal.ConditionDeadLettering

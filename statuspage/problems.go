@@ -17,7 +17,7 @@ const lagUnknown = "lag_unknown"
 
 // shownProblems returns the problems that the page lists, the most severe first, and marks the partitions with them.
 func shownProblems(s *marshal.GroupState, partitions []partitionView, waits *waitMemory) []marshal.Problem {
-	others := slices.DeleteFunc(slices.Clone(s.Problems), func(p marshal.Problem) bool { return p.Code == "paused" })
+	others := slices.DeleteFunc(slices.Clone(s.Problems), func(p marshal.Problem) bool { return hasCode(p, diagnose.Paused) })
 	problems := slices.Concat(others, unmeasured(partitions), pauses(s), unreportedDrains(s))
 	slices.SortStableFunc(problems, func(a, b marshal.Problem) int { return diagnose.CompareSeverity(a.Severity, b.Severity) })
 	markPartitions(partitions, problems, s.Instances)
@@ -30,14 +30,21 @@ func holds(s *marshal.GroupState, shown []marshal.Problem) (codes []string) {
 	if slices.ContainsFunc(shown, isWaitNotice) {
 		codes = append(codes, waitingForApplication)
 	}
-	return append(codes, codesAmong(slices.Concat(s.Problems, pauses(s)), "paused", "paused_locally", "drained", "partition_unknown")...)
+	return append(codes, codesAmong(slices.Concat(s.Problems, pauses(s)), diagnose.Paused, diagnose.PausedLocally, diagnose.Drained, diagnose.PartitionUnknown)...)
 }
 
 // codesAmong returns those of the codes that a notice has.
-func codesAmong(problems []marshal.Problem, codes ...string) []string {
-	return slices.DeleteFunc(codes, func(code string) bool {
-		return !slices.ContainsFunc(problems, func(p marshal.Problem) bool { return p.Code == code && p.Severity == diagnose.Info })
-	})
+func codesAmong(problems []marshal.Problem, codes ...diagnose.Code) (found []string) {
+	for _, code := range codes {
+		if slices.ContainsFunc(problems, func(p marshal.Problem) bool { return p.Severity == diagnose.Info && hasCode(p, code) }) {
+			found = append(found, code.String())
+		}
+	}
+	return found
+}
+
+func hasCode(p marshal.Problem, codes ...diagnose.Code) bool {
+	return slices.ContainsFunc(codes, func(code diagnose.Code) bool { return p.Code == code.String() })
 }
 
 // unmeasured reports the partitions that Admin could not check for a backlog.
@@ -82,7 +89,7 @@ func pauses(s *marshal.GroupState) (problems []marshal.Problem) {
 			text += fmt.Sprint(", except partitions ", p.Except)
 		}
 		problems = append(problems, marshal.Problem{
-			Code: "paused", Severity: diagnose.Info, Topic: p.Topic, Partition: p.Partition, Text: text,
+			Code: diagnose.Paused.String(), Severity: diagnose.Info, Topic: p.Topic, Partition: p.Partition, Text: text,
 			Command: explain.Command("resume", s.Group, lease.Key{Topic: p.Topic, Partition: p.Partition}),
 		})
 	}
@@ -93,14 +100,14 @@ func pauses(s *marshal.GroupState) (problems []marshal.Problem) {
 func unreportedDrains(s *marshal.GroupState) (problems []marshal.Problem) {
 	reported := map[string]bool{}
 	for _, p := range s.Problems {
-		if p.Code == "drained" {
+		if hasCode(p, diagnose.Drained) {
 			reported[p.Client] = true
 		}
 	}
 	for _, d := range s.Drains {
 		if !reported[d.Client] {
 			problems = append(problems, marshal.Problem{
-				Code: "drained", Severity: diagnose.Info, Client: d.Client,
+				Code: diagnose.Drained.String(), Severity: diagnose.Info, Client: d.Client,
 				Text:    "drained " + explain.Attribution(d.By, d.Reason, elapsed(d.Since, s.Time)),
 				Command: explain.MemberCommand("undrain", s.Group, d.Client),
 			})

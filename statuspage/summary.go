@@ -15,7 +15,7 @@ type summaryView struct {
 	Errors     int      `json:"errors"`
 	Warnings   int      `json:"warnings"`
 	Holds      []string `json:"holds,omitempty"`
-	Notices    []string `json:"notices,omitempty"` // the codes of its intended waits
+	Notices    []string `json:"notices,omitempty"` // the codes of those that leave it green
 	backlog
 }
 
@@ -27,7 +27,7 @@ func summarize(ctx context.Context, src source, group string, waits *waitMemory)
 	partitions := partitionViews(&s, groupLoad{})
 	problems := shownProblems(&s, partitions, waits)
 	v := summaryView{Members: running(&s), Partitions: len(partitions), Lag: unknown, Holds: holds(&s, problems), backlog: totalBacklog(partitions)}
-	v.Notices = codesAmong(problems, "delayed", "batching", "rate_limited")
+	v.Notices = codesAmong(problems, diagnose.Delayed, diagnose.Batching, diagnose.RateLimited, diagnose.Behind)
 	for _, p := range partitions {
 		if v.Lag = addKnown(v.Lag, p.Lag); p.Owner != "" && p.Expired == 0 {
 			v.Owned++

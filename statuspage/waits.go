@@ -65,7 +65,7 @@ func (m *waitMemory) update(group string, partitions []partitionView) map[partit
 func (m *waitMemory) addNotices(s *marshal.GroupState, partitions []partitionView, problems []marshal.Problem) []marshal.Problem {
 	accountsForWait := func(i int) bool {
 		p := problems[i]
-		return p.Severity != diagnose.Info || isWaitNotice(p) || p.Code == "delayed"
+		return p.Severity != diagnose.Info || isWaitNotice(p) || hasCode(p, diagnose.Delayed)
 	}
 	waits := m.update(s.Group, partitions)
 	for i := range partitions {

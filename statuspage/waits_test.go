@@ -238,3 +238,41 @@ func TestWaitIsForgottenOnceItsPartitionHasNoLag(t *testing.T) {
 	require.Len(t, m.update("g", []partitionView{{Lag: -1}}), 1)
 	assert.Empty(t, m.update("g", []partitionView{{}}))
 }
+
+// Both loops commit steadily, and have taken every message. Only the first one's messages are really that old.
+func TestSteadyLoopWithALagTimeOf20sIsBlueUnlessTheTimestampsAreOld(t *testing.T) {
+	for colour, c := range map[string]struct{ stamped, takes time.Duration }{
+		"blue":  {0, 20 * time.Second},
+		"green": {20 * time.Second, 2 * time.Second},
+	} {
+		memnet.SimulateSubtest(t, colour, func(t *testing.T) {
+			broker := startBroker(t, 0)
+			_, consumer := startConsumer(t, broker, "w1", "billing")
+			var running sync.WaitGroup
+			t.Cleanup(running.Wait)
+			running.Go(func() {
+				for msg := range consumer.Messages(t.Context()) {
+					running.Go(func() {
+						time.Sleep(c.takes)
+						_ = msg.Commit() // this fails at the end of the test
+					})
+				}
+			})
+			repeat(t, 1900*time.Millisecond, func() {
+				_, err := broker.Produce("pay", 0, testutil.Message{Time: time.Now().Add(-c.stamped)})
+				assert.NoError(t, err)
+			})
+			h, notices := New(dialAdmin(t, broker), "billing"), 0
+			time.Sleep(40 * time.Second)
+			for range 10 {
+				v := watch(t, h, sampleInterval)
+				require.NotEmpty(t, v.last.Problems)
+				if v.last.Problems[0].Severity == diagnose.Info { // it is a warning until a heartbeat counts the newest message
+					require.Equal(t, []string{colour}, v.colours())
+					notices++
+				}
+			}
+			assert.Positive(t, notices)
+		})
+	}
+}

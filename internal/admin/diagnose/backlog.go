@@ -44,6 +44,9 @@ func (g *Group) progress(p Partition, owner *Member, queued bool) *Finding {
 	case p.Open && p.Unchanged >= Patience:
 	case mayBeUsual && p.Age >= 0 && p.Age < limit: // a batch that fills looks like a hang
 		f.Code, f.Severity = Stalled, Info
+		if p.Advanced && p.Unchanged < Patience && p.Age-p.Unchanged >= Patience && !p.Recent { // the timestamps may simply be old
+			f.Code = Behind
+		}
 	case caughtUp:
 		return nil // the messages are new, whatever their timestamps, and most transactions end soon
 	case working, p.Unchanged < Patience:
@@ -69,6 +72,7 @@ func (g *Group) limitOnWorkers(p Partition, owner *Member) Case {
 func shareBacklogs(found []*Finding) {
 	type reason struct {
 		code                          Code
+		severity                      string
 		limit                         Case
 		slow                          *Member
 		queued, atCapacity, forwarder bool
@@ -76,7 +80,7 @@ func shareBacklogs(found []*Finding) {
 	alike := map[reason][]*Finding{}
 	for _, f := range found {
 		if f.Code == Behind || f.Code == Stalled && f.Example == nil {
-			r := reason{f.Code, f.Case, f.Peer, f.Backlog.Queued, f.Example != nil, f.Member.Forwarder}
+			r := reason{f.Code, f.Severity, f.Case, f.Peer, f.Backlog.Queued, f.Example != nil, f.Member.Forwarder}
 			if r.limit == OnlyPartition { // another worker helps if it relieves any of the owners
 				r.limit = Plain
 			}

@@ -15,6 +15,9 @@ func (t *teller) partition() (text, advice string) {
 		"If its silence does not grow when you ask again, compare the clocks: this machine's may be ahead of the broker's."
 	switch t.Code {
 	case diagnose.Behind:
+		if t.Severity == diagnose.Info {
+			return t.backlog() + t.highestLag(), "The owner has taken every message, and keeps committing. The messages may simply carry old timestamps."
+		}
 		return t.backlog() + optional(t.Backlog.Queued, "; besides the postponed messages, others wait "+t.say("for a free handler", "to be sent")) + t.highestLag(),
 			t.say(t.newOwnerAdvice()+"If the lag keeps growing, "+t.speedAdvice(), t.serviceSpeedAdvice())
 	case diagnose.Stalled:

@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/kafka-marshal/marshal"
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/admin/explain"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
 
@@ -82,7 +82,7 @@ func pauses(s *marshal.GroupState) (problems []marshal.Problem) {
 		if dropped[p.Topic] {
 			continue
 		}
-		text := "paused " + explain.Attribution(p.By, p.Reason, elapsed(p.Since, s.Time))
+		text := "paused " + explain.Attribution(extension.Control{By: p.By, Reason: p.Reason, Time: p.Since.UnixMilli()}, s.Time)
 		if len(p.Except) == 1 {
 			text += fmt.Sprint(", except partition ", p.Except[0])
 		} else if len(p.Except) > 1 {
@@ -98,22 +98,14 @@ func pauses(s *marshal.GroupState) (problems []marshal.Problem) {
 
 // unreportedDrains has an entry for each drain that matches no running member.
 func unreportedDrains(s *marshal.GroupState) (problems []marshal.Problem) {
-	reported := map[string]bool{}
-	for _, p := range s.Problems {
-		if hasCode(p, diagnose.Drained) {
-			reported[p.Client] = true
-		}
-	}
 	for _, d := range s.Drains {
-		if !reported[d.Client] {
+		if !slices.ContainsFunc(s.Problems, func(p marshal.Problem) bool { return p.Client == d.Client && hasCode(p, diagnose.Drained) }) {
 			problems = append(problems, marshal.Problem{
 				Code: diagnose.Drained.String(), Severity: diagnose.Info, Client: d.Client,
-				Text:    "drained " + explain.Attribution(d.By, d.Reason, elapsed(d.Since, s.Time)),
+				Text:    "drained " + explain.Attribution(extension.Control{By: d.By, Reason: d.Reason, Time: d.Since.UnixMilli()}, s.Time),
 				Command: explain.MemberCommand("undrain", s.Group, d.Client),
 			})
 		}
 	}
 	return problems
 }
-
-func elapsed(since, now time.Time) time.Duration { return max(now.Sub(since), 0).Round(time.Second) }

@@ -84,7 +84,7 @@ func (w wait) notice(p *partitionView, now time.Time) marshal.Problem {
 	}
 	return marshal.Problem{
 		Code: string(w.Kind), Severity: diagnose.Info, Topic: p.Topic, Partition: p.Partition, Client: p.Owner,
-		Text:   fmt.Sprintf("offset %d was %s %v ago, and is not committed yet", w.Offset, what, elapsed(w.Since, now)),
+		Text:   fmt.Sprintf("offset %d was %s %v ago, and is not committed yet", w.Offset, what, max(now.Sub(w.Since), 0).Round(time.Second)),
 		Advice: "This notice ends with that commit. A restart, a handover or a retry does not show that the application works again.",
 	}
 }

@@ -12,11 +12,11 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/clock"
 	"github.com/kafka-marshal/marshal/internal/coord/coordlog"
 	"github.com/kafka-marshal/marshal/internal/kafka"
@@ -177,11 +177,29 @@ func (c *Command) step(v View) error {
 	return nil
 }
 
+// hasExpired reports whether a member's lease is known to have expired at a time.
+func hasExpired(in *lease.Instance, now time.Time) bool {
+	return in.RenewedTime != 0 && in.Overdue(now)
+}
+
+// clientsOf returns the sorted client IDs of some members.
+func clientsOf(w *lease.World, ids []lease.InstanceID) (clients []string) {
+	for _, id := range ids {
+		clients = append(clients, w.Instance(id).Client)
+	}
+	slices.Sort(clients)
+	return slices.Compact(clients)
+}
+
 // evaluate updates the result from the group's state.
 func (c *Command) evaluate(log *history.Log, planner *policy.Planner, now time.Time) extension.Effect {
 	w := log.World()
 	e := log.Extension().Controls().Effect(w, c.Control, planner.PlanWith(w, log.Extension()).Successor)
-	e = diagnose.WithoutExpired(w, c.Control, e, now)
+	// A member whose lease has expired delivers nothing until it has read a new heartbeat of its own, and so
+	// the command. A drain still waits, because the partitions move only with the eviction.
+	e.Awaited = slices.DeleteFunc(e.Awaited, func(id lease.InstanceID) bool {
+		return c.Control.Kind != extension.Drain && hasExpired(w.Instance(id), now)
+	})
 	if c.Control.Kind == extension.Skip && log.Extension().Replays().Pending(c.Control.Key, c.Control.Offset) {
 		e.Recorded, e.Passed, c.replayed = false, false, true
 	} else if c.replayed && e.Passed && !c.sent.IsZero() { // such a skip is not among the recent commands
@@ -189,7 +207,7 @@ func (c *Command) evaluate(log *history.Log, planner *policy.Planner, now time.T
 	}
 	c.Result.InEffect = e.Done()
 	if c.Result.Changed {
-		c.Result.Awaited = diagnose.Clients(w, e.Awaited)
+		c.Result.Awaited = clientsOf(w, e.Awaited)
 	}
 	stays := map[lease.Key]string{}
 	for _, s := range e.Staying {

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/sentinel"
@@ -42,7 +41,7 @@ func isAliveWorker(in *lease.Instance) bool { return in.Status == lease.Alive &&
 func checkLevels(w *lease.World, verb string, now time.Time) (clients []string, err error) {
 	var old []lease.InstanceID
 	for in := range w.Instances() {
-		if isAliveWorker(in) && in.MaxVersion < extension.MinLevel && !diagnose.LeaseExpired(in, now) {
+		if isAliveWorker(in) && in.MaxVersion < extension.MinLevel && !hasExpired(in, now) {
 			old = append(old, in.ID)
 		}
 	}
@@ -53,7 +52,7 @@ func checkLevels(w *lease.World, verb string, now time.Time) (clients []string, 
 	if verb == "undrain" {
 		article = "an"
 	}
-	clients = diagnose.Clients(w, old)
+	clients = clientsOf(w, old)
 	return clients, fmt.Errorf("marshal: %w %s %s: %s; nothing was changed. Upgrade or stop those workers",
 		sentinel.ErrMemberTooOld, article, verb, lease.Printable(strings.Join(clients, ", ")))
 }

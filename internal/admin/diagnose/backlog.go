@@ -1,6 +1,7 @@
 package diagnose
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
@@ -13,12 +14,19 @@ type Backlog struct {
 	Age        time.Duration // of the oldest uncommitted message; not positive if unknown
 	Highest    *Partition    // the one with the highest lag
 	NewOwner   *Partition    // the same among those whose owners may keep exiting, if any
-	Queued     bool          // some messages are postponed, and others wait for a free handler
+	Limit      Case          // why another worker would not help, or Plain if it would
 }
 
-func (p Partition) backlog() Backlog {
-	b := Backlog{Partitions: 1, Lag: p.Lag(), Age: p.Age, Highest: &p}
-	if p.NewOwner {
+// add includes a partition, and returns b. Another worker helps if it relieves any of the owners.
+func (b *Backlog) add(p Partition, limit Case) *Backlog {
+	if b.Partitions == 0 || b.Limit == OnlyPartition {
+		b.Limit = limit
+	}
+	b.Partitions, b.Lag, b.Age = b.Partitions+1, b.Lag+p.Lag(), max(b.Age, p.Age)
+	if b.Highest == nil || p.Lag() > b.Highest.Lag() {
+		b.Highest = &p
+	}
+	if p.NewOwner && (b.NewOwner == nil || p.Lag() > b.NewOwner.Lag()) {
 		b.NewOwner = &p
 	}
 	return b
@@ -30,7 +38,7 @@ func (g *Group) progress(p Partition, owner *Member, queued bool) *Finding {
 	if !p.Late {
 		return nil
 	}
-	f := &Finding{Code: Stuck, Severity: Error, Case: g.limitOnWorkers(p, owner), Backlog: p.backlog()}
+	f := &Finding{Code: Stuck, Severity: Error, Backlog: new(Backlog).add(p, g.limitOnWorkers(p, owner))}
 	if g.slow != owner {
 		f.Peer = g.slow
 	}
@@ -40,8 +48,8 @@ func (g *Group) progress(p Partition, owner *Member, queued bool) *Finding {
 	mayBeUsual := caughtUp || working && (p.Age-p.Unchanged < Patience || p.Lag() <= owner.Load.InFlight)
 	switch {
 	case queued:
-		f.Code, f.Severity, f.Backlog.Queued = Behind, Warning, true
-	case p.Open && p.Unchanged >= Patience:
+		f.Code, f.Severity, f.Case = Behind, Warning, Queued
+	case p.Open && p.Unchanged >= Patience: // it is stuck behind that transaction
 	case mayBeUsual && p.Age >= 0 && p.Age < limit: // a batch that fills looks like a hang
 		f.Code, f.Severity = Stalled, Info
 		if p.Advanced && p.Unchanged < Patience && p.Age-p.Unchanged >= Patience && !p.Recent { // the timestamps may simply be old
@@ -71,42 +79,22 @@ func (g *Group) limitOnWorkers(p Partition, owner *Member) Case {
 // shareBacklogs gives the partitions that are behind for one reason the same facts, so that they are shown together.
 func shareBacklogs(found []*Finding) {
 	type reason struct {
-		code                          Code
-		severity                      string
-		limit                         Case
-		slow                          *Member
-		queued, atCapacity, forwarder bool
+		code        Code
+		severity    string
+		kind, limit Case
+		slow        *Member
+		forwarder   bool
 	}
-	alike := map[reason][]*Finding{}
+	shared := map[reason]*Backlog{}
 	for _, f := range found {
-		if f.Code == Behind || f.Code == Stalled && f.Example == nil {
-			r := reason{f.Code, f.Severity, f.Case, f.Peer, f.Backlog.Queued, f.Example != nil, f.Member.Forwarder}
-			if r.limit == OnlyPartition { // another worker helps if it relieves any of the owners
-				r.limit = Plain
-			}
-			alike[r] = append(alike[r], f)
+		if f.Code != Behind && f.Code != Stalled || f.Backlog == nil {
+			continue
 		}
-	}
-	for _, all := range alike {
-		total, limit := all[0].Backlog, all[0].Case
-		for _, f := range all[1:] {
-			b := f.Backlog
-			total.Partitions, total.Lag, total.Age = total.Partitions+1, total.Lag+b.Lag, max(total.Age, b.Age)
-			total.Highest, total.NewOwner = higherLag(total.Highest, b.Highest), higherLag(total.NewOwner, b.NewOwner)
-			if f.Case != OnlyPartition {
-				limit = f.Case
-			}
+		r := reason{f.Code, f.Severity, f.Case, f.Backlog.Limit, f.Peer, f.Member.Forwarder}
+		if r.limit == OnlyPartition {
+			r.limit = Plain
 		}
-		for _, f := range all {
-			f.Backlog, f.Case = total, limit
-		}
+		f.Backlog = cmp.Or(shared[r], new(Backlog)).add(f.Partition, f.Backlog.Limit)
+		shared[r] = f.Backlog
 	}
-}
-
-// higherLag prefers a. Either may be nil.
-func higherLag(a, b *Partition) *Partition {
-	if a == nil || b != nil && b.Lag() > a.Lag() {
-		return b
-	}
-	return a
 }

@@ -138,17 +138,15 @@ func (g *Group) judgeMessage(f *Finding, c *Condition, expired bool) {
 
 // judgeLimit judges a wait that the application has asked for.
 func judgeLimit(f *Finding, c *Condition, p Partition) {
-	switch {
+	switch f.Code, f.Severity = RateLimited, Info; {
 	case c.Cause == extension.CauseDelayed:
-		f.Code, f.Severity = Delayed, Info
+		f.Code = Delayed
 	case c.Cause == extension.CauseGathering:
-		f.Code, f.Severity = Batching, Info
-	case !p.Late:
-		f.Code, f.Severity = RateLimited, Info
-	case c.AtCapacity:
-		f.Code, f.Severity, f.Backlog = Behind, Warning, p.backlog()
-	default:
-		f.Code, f.Severity, f.Backlog = RateLimited, Warning, p.backlog()
+		f.Code = Batching
+	case p.Late && c.AtCapacity:
+		f.Code, f.Severity, f.Case, f.Backlog = Behind, Warning, AtCapacity, new(Backlog).add(p, Plain)
+	case p.Late:
+		f.Severity, f.Backlog = Warning, new(Backlog).add(p, Plain)
 	}
 }
 

@@ -95,17 +95,12 @@ func (g *Group) Owner(k lease.Key) *Member {
 	return nil
 }
 
-// All returns the findings of the members and of some partitions, the most severe first. One that several
-// partitions have in common is listed once. notices are those of the group's state.
+// All returns the findings of the members and of some partitions, the most severe first.
+// notices are those of the group's state.
 func (g *Group) All(partitions []Partition, notices []string) []*Finding {
 	var found []*Finding
-	listed := map[*Finding]bool{}
 	for _, p := range partitions {
-		for _, f := range g.partition(p, true) {
-			if !listed[f] {
-				listed[f], found = true, append(found, f)
-			}
-		}
+		found = append(found, g.partition(p, true)...)
 	}
 	shareBacklogs(found)
 	return g.complete(append(g.ofMembers(notices), found...))
@@ -117,9 +112,12 @@ func (g *Group) One(p Partition, client string, notices []string) []*Finding {
 	return g.complete(append(g.partition(p, false), ofOwner...))
 }
 
-func (g *Group) complete(found []*Finding) []*Finding {
-	if g.hasForwarder {
-		for _, f := range found {
+// complete lists each finding once, in the order of severity.
+func (g *Group) complete(repeated []*Finding) (found []*Finding) {
+	listed := map[*Finding]bool{}
+	for _, f := range repeated {
+		if !listed[f] {
+			listed[f], found = true, append(found, f)
 			g.considerForwarders(f)
 		}
 	}

@@ -41,7 +41,7 @@ type Finding struct {
 	Forwarders bool       // it concerns only "marshal forward"
 
 	Partition   Partition
-	Backlog     Backlog
+	Backlog     *Backlog
 	Topic       Topic
 	Control     extension.Control // the pause or the drain
 	Crashes     extension.Crashes
@@ -78,11 +78,14 @@ const (
 	Balanced // BalanceByLoad would gain nothing by a move
 	TooSlow  // for BalanceByLoad
 	NoMove
-	WholeTopics // also limits a backlog's remedies
-	GreedyPeers // does so too
+	Restarted // Peer is the member's previous process
 
-	OnlyPartition // the owner of a backlog has no other
-	Restarted     // Peer is the member's previous process
+	// A backlog.
+	Queued        // some messages are postponed, and others wait for a free handler
+	AtCapacity    // of a forwarder's service
+	OnlyPartition // its owner has no other
+	WholeTopics   // also leaves a member idle
+	GreedyPeers   // does so too
 )
 
 // Action is the command that an operator should run next.

@@ -26,7 +26,7 @@ func (g *Group) considerForwarders(f *Finding) {
 // the client ID that it names, or else the subscribers of its topic.
 func (g *Group) concerned(f *Finding) (members []*Member) {
 	switch {
-	case len(f.Affected) > 0:
+	case !g.hasForwarder, len(f.Affected) > 0: // without a forwarder, the search would be in vain
 		return f.Affected.Owners()
 	case f.Member != nil && f.Key.Topic != "":
 		return []*Member{f.Member}

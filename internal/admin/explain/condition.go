@@ -48,9 +48,13 @@ func (t *teller) conditionWords(c *diagnose.Condition, age time.Duration) (text,
 			"Nothing has failed. The forwarder sends them again shortly.")
 	case diagnose.Batching:
 		return fmt.Sprintf("messages have waited for %v", age), "Lower BatchOptions.Wait if the lag is too high."
-	case diagnose.RateLimited, diagnose.Behind:
-		text = choose(t.Backlog.Partitions > 0, t.backlog(), fmt.Sprintf("messages have waited for %v", age))
-		return text, choose(c.AtCapacity, t.newOwnerAdvice()+capacityAdvice, t.say(
+	case diagnose.Behind:
+		return t.backlog(), t.newOwnerAdvice() + capacityAdvice
+	case diagnose.RateLimited:
+		if text = fmt.Sprintf("messages have waited for %v", age); t.Backlog != nil {
+			text = t.backlog()
+		}
+		return text, choose(c.AtCapacity, capacityAdvice, t.say(
 			"More workers cannot help, because the limit is for the whole group. Raise RateLimit if the lag is too high.",
 			"More forwarders cannot help, because the limit is for the whole group. Raise -rate if the lag is too high."))
 	case diagnose.Failed:

@@ -8,10 +8,6 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 )
 
-func attribution(c extension.Control, now time.Time) string {
-	return Attribution(c.By, c.Reason, since(c.Time, now))
-}
-
 // ControlNotes returns what an operator should know before giving a command with the effect e.
 func ControlNotes(c extension.Control, e extension.Effect, v diagnose.Caveats, now time.Time) (notes []string) {
 	if e.Passed {
@@ -23,10 +19,10 @@ func ControlNotes(c extension.Control, e extension.Effect, v diagnose.Caveats, n
 		}
 	}
 	note(v.NoWorker, "No running worker subscribes to the topic. Those that start will obey.")
-	note(v.Earlier.Kind == extension.Pause && e.Recorded, "It was paused "+attribution(v.Earlier, now)+".")
+	note(v.Earlier.Kind == extension.Pause && e.Recorded, "It was paused "+Attribution(v.Earlier, now)+".")
 	note(c.Kind == extension.Pause, "A pause can be lost if no worker runs for over half of the coordination topic's retention (by default, after 3.5 days).")
 	note(v.PausedLocally, "An owner's application has called Pause, which only it can undo; see marshal why.")
-	note(v.Earlier.Kind == extension.Drain, "It was drained "+attribution(v.Earlier, now)+".")
+	note(v.Earlier.Kind == extension.Drain, "It was drained "+Attribution(v.Earlier, now)+".")
 	note(c.Kind == extension.Drain, "A drain also applies after a restart with the same client ID.")
 	if v.Blamed != nil {
 		notes = append(notes, fmt.Sprintf("The owner reports a problem at offset %d, not at %d.", v.Blamed.Offset, c.Offset))

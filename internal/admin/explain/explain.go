@@ -9,18 +9,9 @@ import (
 
 	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/forwarding"
+	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
-
-// Problem is a finding in words. The root package documents the fields.
-type Problem struct {
-	Code, Severity        string
-	Topic                 string
-	Partition             int32
-	Client                string
-	Offset                int64
-	Text, Advice, Command string
-}
 
 // teller describes one finding.
 type teller struct {
@@ -31,22 +22,18 @@ type teller struct {
 }
 
 // Finding describes a finding of a group at the time now.
-func Finding(f *diagnose.Finding, group string, now time.Time) Problem {
+func Finding(f *diagnose.Finding, group string, now time.Time) (text, advice, command string) {
 	t := &teller{Finding: f, group: group, now: now}
-	p := Problem{Code: f.Code.String(), Severity: f.Severity, Topic: f.Key.Topic, Partition: f.Key.Partition, Offset: f.Offset, Command: t.command()}
-	if f.Member != nil {
-		p.Client = f.Member.Client
-	}
-	p.Text, p.Advice = t.words()
+	text, advice = t.words()
 	if ours := f.Affected.Select(func(c *diagnose.Condition) bool { return c.Owner.Forwarder }); f.Forwarders {
-		p.Advice = cmp.Or(t.forwarderAdvice(ours), p.Advice)
+		advice = cmp.Or(t.forwarderAdvice(ours), advice)
 	} else if len(ours) > 0 { // library workers share the problem
-		p.Advice += " For the forwarders: " + t.forwarderAdvice(ours)
+		advice += " For the forwarders: " + t.forwarderAdvice(ours)
 	}
-	return p
+	return text, advice, t.command()
 }
 
-// words returns the text, and the advice for the users of the library.
+// words returns the text and the advice. For failing messages, that advice is only for the users of the library.
 func (t *teller) words() (text, advice string) {
 	switch {
 	case len(t.Conditions) > 0 && t.Conditions[0].Common == t.Finding:
@@ -87,6 +74,6 @@ func since(unixMilli int64, now time.Time) time.Duration {
 }
 
 // Attribution says who asked for a pause or a drain, how long ago, and why.
-func Attribution(by, reason string, ago time.Duration) string {
-	return fmt.Sprintf("by %s %v ago", by, ago) + optional(reason != "", " ("+reason+")")
+func Attribution(c extension.Control, now time.Time) string {
+	return fmt.Sprintf("by %s %v ago", c.By, since(c.Time, now)) + optional(c.Reason != "", " ("+c.Reason+")")
 }

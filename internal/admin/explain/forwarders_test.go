@@ -34,8 +34,8 @@ func (s *groupBuilder) diagnosis() string {
 	partitions[0].Key, partitions[1].Key = first, second
 	var text strings.Builder
 	for _, f := range s.group().All(partitions, nil) {
-		p := Finding(f, "billing", s.now)
-		fmt.Fprintf(&text, "%s %s: %s. %s\n", p.Severity, p.Code, p.Text, p.Advice)
+		what, advice, _ := Finding(f, "billing", s.now)
+		fmt.Fprintf(&text, "%s %s: %s. %s\n", f.Severity, f.Code, what, advice)
 	}
 	return text.String()
 }

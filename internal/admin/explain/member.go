@@ -20,7 +20,7 @@ func (t *teller) member() (text, advice string) {
 	case diagnose.Notice:
 		return t.say(t.Notice, forwarding.Reword(t.Notice)), ""
 	case diagnose.Drained:
-		return m.Client + " was drained " + attribution(t.Control, t.now), "Undrain it when it should take partitions again."
+		return m.Client + " was drained " + Attribution(t.Control, t.now), "Undrain it when it should take partitions again."
 	case diagnose.DuplicateClient:
 		return fmt.Sprintf("two processes use the client ID %s, on %s and %s", m.Client, peer.Host, m.Host),
 			t.say("Give each process its own client ID.", "Give each forwarder its own -id, or leave that flag out.")

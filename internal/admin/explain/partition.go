@@ -18,7 +18,7 @@ func (t *teller) partition() (text, advice string) {
 		if t.Severity == diagnose.Info {
 			return t.backlog() + t.highestLag(), "The owner has taken every message, and keeps committing. The messages may simply carry old timestamps."
 		}
-		return t.backlog() + optional(t.Backlog.Queued, "; besides the postponed messages, others wait "+t.say("for a free handler", "to be sent")) + t.highestLag(),
+		return t.backlog() + optional(t.Case == diagnose.Queued, "; besides the postponed messages, others wait "+t.say("for a free handler", "to be sent")) + t.highestLag(),
 			t.say(t.newOwnerAdvice()+"If the lag keeps growing, "+t.speedAdvice(), t.serviceSpeedAdvice())
 	case diagnose.Stalled:
 		return t.backlog() + t.highestLag(), t.say(usualAdvice, "This is normal if the service takes this long, or a producer's transaction does. "+unanswered)
@@ -34,7 +34,7 @@ func (t *teller) partition() (text, advice string) {
 		return fmt.Sprintf("reserved for a restart of %s, for another %v", owner.Client, leaseLeft(owner)),
 			"Start a worker with that client ID, or wait until the reservation ends."
 	case diagnose.Paused:
-		return "paused " + attribution(t.Control, t.now), "Resume it when the pause is no longer needed."
+		return "paused " + Attribution(t.Control, t.now), "Resume it when the pause is no longer needed."
 	case diagnose.SetSplit:
 		return "not delivered until one member owns all its co-partitioned partitions",
 			"This is normal during a handover. If it lasts, check the same partition of the other topics."
@@ -93,7 +93,7 @@ func (t *teller) backlog() string {
 
 // highestLag returns the end of the text for a backlog of several partitions.
 func (t *teller) highestLag() string {
-	if t.Backlog.Partitions < 2 {
+	if t.Backlog == nil || t.Backlog.Partitions == 1 {
 		return ""
 	}
 	return fmt.Sprintf("; %s has the highest lag, %d", name(t.Backlog.Highest.Key), t.Backlog.Highest.Lag())
@@ -101,7 +101,7 @@ func (t *teller) highestLag() string {
 
 func (t *teller) newOwnerAdvice() string {
 	p := t.Backlog.NewOwner
-	if p == nil || t.Backlog.Partitions == 1 && (t.Backlog.Queued || t.Example != nil) { // its owner's report shows that it works
+	if p == nil || t.Backlog.Partitions == 1 && t.Case != diagnose.Plain { // its owner's report shows that it works
 		return ""
 	}
 	return fmt.Sprintf("The owner of %s is new, and is at offset %d. If workers keep exiting there, read their last output. ", name(p.Key), p.Next)
@@ -110,7 +110,7 @@ func (t *teller) newOwnerAdvice() string {
 // speedAdvice says how to read a partition faster. It suggests more workers only if one would get work.
 func (t *teller) speedAdvice() string {
 	advice := "add workers or make the handler faster."
-	switch t.Case {
+	switch t.Backlog.Limit {
 	case diagnose.OnlyPartition:
 		advice = "make the handler faster or add partitions. More workers cannot help, because its owner has no other partition."
 	case diagnose.WholeTopics:
@@ -125,14 +125,14 @@ func (t *teller) speedAdvice() string {
 }
 
 func (t *teller) serviceSpeedAdvice() string {
-	return "If the lag keeps growing, make the service answer faster. If the service has capacity to spare, " + choose(t.Case == diagnose.OnlyPartition,
+	return "If the lag keeps growing, make the service answer faster. If the service has capacity to spare, " + choose(t.Backlog.Limit == diagnose.OnlyPartition,
 		"add partitions, or raise -concurrency unless -order is partition. More forwarders cannot help, because its owner has no other partition.",
 		"add forwarders, or raise -concurrency. With -order partition, add partitions instead.")
 }
 
 func (t *teller) stuck(p diagnose.Partition, owner *diagnose.Member) (text, advice string) {
 	text = fmt.Sprintf("the committed offset has been %d for at least %v", p.Next, seconds(p.Unchanged))
-	turn := optional(t.Case != diagnose.OnlyPartition,
+	turn := optional(t.Backlog.Limit != diagnose.OnlyPartition,
 		" If the owner's other partitions advance, this one may only be waiting for its turn. In that case, "+t.speedAdvice())
 	switch {
 	case p.Open: // that is known only for forwarders

@@ -159,6 +159,12 @@ func situations() []situation {
 		}, `
 			info stalled: lag is 95, and the oldest uncommitted message is 53s old
 			This is normal if the application commits in batches or has slow handlers. It becomes an error after StallTimeout or, without that option, once it is unusually long and over a minute.`},
+		{"steady commits of messages that look old", func(s *groupBuilder) {
+			s.heartbeat(s.owner(), 95)
+			s.Late, s.Advanced, s.Age = true, true, 30*time.Second
+		}, `
+			info behind: lag is 95, and the oldest uncommitted message is 30s old
+			The owner has taken every message, and keeps committing. The messages may simply carry old timestamps.`},
 		{"stuck with messages in flight", func(s *groupBuilder) { s.heartbeat(s.owner(), 1); s.Late, s.Unchanged = true, 2*time.Minute }, `
 			error stuck: the committed offset has been 5 for at least 2m0s, and a has messages in flight
 			The application has probably not committed that message. Look for a hung handler or a missing Commit. If the owner's other partitions advance, this one may only be waiting for its turn. In that case, add workers or make the handler faster.`},
@@ -480,8 +486,8 @@ func TestEachGroupStateGetsTheExpectedProblemsAndAdvice(t *testing.T) {
 			}
 			var output string
 			for _, f := range g.All(partitions, nil) {
-				p := Finding(f, "my group", s.now)
-				output += strings.TrimRight(fmt.Sprintf("\n%s %s: %s\n%s\n%s", p.Severity, p.Code, p.Text, p.Advice, p.Command), "\n")
+				text, advice, command := Finding(f, "my group", s.now)
+				output += strings.TrimRight(fmt.Sprintf("\n%s %s: %s\n%s\n%s", f.Severity, f.Code, text, advice, command), "\n")
 			}
 			assert.Equal(t, strings.ReplaceAll(c.want, "\t", ""), output)
 		})

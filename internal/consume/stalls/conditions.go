@@ -121,7 +121,7 @@ func (m *Monitor) UpdateConditions(parts []*Partition, known []Found, now time.D
 			continue
 		}
 		wait.passed, wait.rank = p.Buffer.Status().Passed, len(known)
-		if wait.Reason == extension.ReasonUncommitted {
+		if wait.Kind == extension.ConditionStalled && !p.seen.Calls {
 			if wait.Batch = p != suspect; p == suspect && passed {
 				wait.Successes = extension.SuccessesAmong
 			}

@@ -1,46 +1,9 @@
 package diagnose
 
 import (
-	"slices"
-	"time"
-
 	"github.com/kafka-marshal/marshal/internal/protocol/extension"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
-
-// WithoutExpired returns the effect of a command, not counting the members whose leases had expired
-// at a time. Such a member delivers nothing until it has read a new heartbeat of its own, and so
-// the command. A drain still waits, because the partitions move only with the eviction.
-func WithoutExpired(w *lease.World, c extension.Control, e extension.Effect, now time.Time) extension.Effect {
-	if c.Kind == extension.Drain {
-		return e
-	}
-	e.Awaited = slices.DeleteFunc(e.Awaited, func(id lease.InstanceID) bool { return LeaseExpired(w.Instance(id), now) })
-	return e
-}
-
-// LeaseExpired reports whether a member's lease is known to have expired at a time.
-func LeaseExpired(in *lease.Instance, now time.Time) bool {
-	return in.RenewedTime != 0 && in.Overdue(now)
-}
-
-// Clients returns the sorted client IDs of some members.
-func Clients(w *lease.World, ids []lease.InstanceID) (clients []string) {
-	for _, id := range ids {
-		clients = append(clients, w.Instance(id).Client)
-	}
-	slices.Sort(clients)
-	return slices.Compact(clients)
-}
-
-func (g *Group) hasRunningOwner(k lease.Key) bool {
-	for _, l := range g.w.Conflicts(k) {
-		if g.members[l.Instance].running() {
-			return true
-		}
-	}
-	return false
-}
 
 // Caveats is what an operator should know before giving a command.
 type Caveats struct {
@@ -58,7 +21,10 @@ type Caveats struct {
 // Caveats examines a command.
 func (g *Group) Caveats(c extension.Control) Caveats {
 	progress, _ := g.w.Progress(c.Key.Topic, c.Key.Partition)
-	v := Caveats{Committed: progress.Next, NoWorker: !c.NamesClient() && g.topics[c.Key.Topic].Running == 0 && !g.hasRunningOwner(c.Key)}
+	v := Caveats{Committed: progress.Next, NoWorker: !c.NamesClient() && g.topics[c.Key.Topic].Running == 0}
+	for _, l := range g.w.Conflicts(c.Key) {
+		v.NoWorker = v.NoWorker && !g.members[l.Instance].running()
+	}
 	switch c.Kind {
 	case extension.Pause:
 		v.Earlier, _ = g.ext.Controls().Paused(c.Key)

@@ -93,7 +93,8 @@ func share(f *Finding, others ...Conditions) {
 	for _, c := range s {
 		c.Common = f
 	}
-	if ofGroup(f); s.Partitions() == 1 && !f.hidesPartitions() {
+	ofGroup(f)
+	if s.Partitions() == 1 && !f.hidesPartitions() {
 		f.Key, f.Member, f.Offset = f.Example.Key, f.Example.Owner, f.Example.Offset
 	}
 }

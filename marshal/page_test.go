@@ -241,9 +241,6 @@ func TestFailingMessageIsShownThroughARestart(t *testing.T) {
 				s := v.look()
 				s.requireNotGreen(t)
 				require.True(t, c.age == 0 || len(s.why.Problems) > 0, "why must show an overdue message")
-				for _, p := range s.why.Problems { // a page that is opened now has no memory of the failure
-					require.NotEqual(t, "info behind", p.Severity+" "+p.Code, "that notice would leave it green")
-				}
 			}
 			repaired.Store(true)
 			if c.status == http.StatusUnprocessableEntity {

@@ -263,7 +263,8 @@ func TestSteadyLoopWithALagTimeOf20sIsBlueUnlessTheTimestampsAreOld(t *testing.T
 				assert.NoError(t, err)
 			})
 			h, notices := New(dialAdmin(t, broker), "billing"), 0
-			time.Sleep(40 * time.Second)
+			time.Sleep(35 * time.Second)
+			watch(t, h, 5*time.Second)
 			for range 10 {
 				v := watch(t, h, sampleInterval)
 				require.NotEmpty(t, v.last.Problems)

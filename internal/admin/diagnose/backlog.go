@@ -51,8 +51,7 @@ func (g *Group) progress(p Partition, owner *Member, queued bool) *Finding {
 		f.Code, f.Severity, f.Case = Behind, Warning, Queued
 	case p.Open && p.Unchanged >= Patience: // it is stuck behind that transaction
 	case mayBeUsual && p.Age >= 0 && p.Age < limit: // a batch that fills looks like a hang
-		f.Code, f.Severity = Stalled, Info
-		if p.Advanced && p.Unchanged < Patience && p.Age-p.Unchanged >= Patience && !p.Recent { // the timestamps may simply be old
+		if f.Code, f.Severity = Stalled, Info; p.JustArrived {
 			f.Code = Behind
 		}
 	case caughtUp:

@@ -93,20 +93,11 @@ func TestForwarderAtAnOpenTransactionGetsANoticeUnlessTheTimestampsAreOld(t *tes
 	assert.Equal(t, only(Error, Stuck, Plain, 0), verdicts(s.group().One(p, "a", nil)))
 }
 
-func TestSteadyOwnerIsNotCalledStalledIfTheTimestampsMayBeOld(t *testing.T) {
-	for name, c := range map[string]struct {
-		change func(*Partition)
-		want   Code
-	}{
-		"every message looks old":  {func(*Partition) {}, Behind},
-		"a newer message does not": {func(p *Partition) { p.Recent = true }, Stalled},
-		"the owner has restarted":  {func(p *Partition) { p.Advanced = false }, Stalled},
-		"the commits have stopped": {func(p *Partition) { p.Unchanged = Patience }, Stalled},
-		"it has aged since":        {func(p *Partition) { p.Age, p.Unchanged = 20*time.Second, 10*time.Second }, Stalled},
-	} {
-		s, p := newBuilder(), Partition{Key: first, End: 2, Late: true, Advanced: true, Age: time.Minute, Unchanged: time.Second}
-		s.heartbeat(s.owner(), 2)
-		c.change(&p)
-		assert.Equal(t, only(Info, c.want, Plain, 0), verdicts(s.group().One(p, "a", nil)), name)
+func TestMessageThatHasJustArrivedIsNotStalledWhateverItsTimestamp(t *testing.T) {
+	s := newBuilder()
+	s.heartbeat(s.owner(), 2)
+	for justArrived, want := range map[bool]Code{true: Behind, false: Stalled} {
+		p := Partition{Key: first, End: 2, Late: true, JustArrived: justArrived, Age: time.Minute, Unchanged: 20 * time.Second}
+		assert.Equal(t, only(Info, want, Plain, 0), verdicts(s.group().One(p, "a", nil)))
 	}
 }

@@ -169,7 +169,8 @@ func (t *teller) withRemarks(text, advice string) (string, string) {
 			text += where + owner.StuckAfterSkip.Text(t.now)
 			advice = "Restart the worker. Outside Run, a skip cannot interrupt the application. " +
 				"The skipped message is not delivered again, and the other uncommitted ones are." +
-				optional(owner.LastTaken != nil, " If one of those is the bad one, skip it first, or it will hang the next owner.")
+				choose(owner.LastTaken != nil, " If one of those is the bad one, skip it first, or it will hang the next owner.",
+					" If one of those is bad too, marshal why names it after the restart.")
 		}
 		if owner.LastTaken != nil {
 			text += where + owner.LastTaken.Text(t.now)

@@ -16,7 +16,7 @@ func (t *teller) partition() (text, advice string) {
 	switch t.Code {
 	case diagnose.Behind:
 		if t.Severity == diagnose.Info {
-			return t.backlog() + t.highestLag(), "The owner has taken every message, and keeps committing. The messages may simply carry old timestamps."
+			return t.backlog() + t.highestLag(), "The messages have only just arrived, and carry old timestamps."
 		}
 		return t.backlog() + optional(t.Case == diagnose.Queued, "; besides the postponed messages, others wait "+t.say("for a free handler", "to be sent")) + t.highestLag(),
 			t.say(t.newOwnerAdvice()+"If the lag keeps growing, "+t.speedAdvice(), t.serviceSpeedAdvice())

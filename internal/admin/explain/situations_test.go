@@ -159,12 +159,12 @@ func situations() []situation {
 		}, `
 			info stalled: lag is 95, and the oldest uncommitted message is 53s old
 			This is normal if the application commits in batches or has slow handlers. It becomes an error after StallTimeout or, without that option, once it is unusually long and over a minute.`},
-		{"steady commits of messages that look old", func(s *groupBuilder) {
+		{"new messages with old timestamps", func(s *groupBuilder) {
 			s.heartbeat(s.owner(), 95)
-			s.Late, s.Advanced, s.Age = true, true, 30*time.Second
+			s.Late, s.JustArrived, s.Age = true, true, 30*time.Second
 		}, `
 			info behind: lag is 95, and the oldest uncommitted message is 30s old
-			The owner has taken every message, and keeps committing. The messages may simply carry old timestamps.`},
+			The messages have only just arrived, and carry old timestamps.`},
 		{"stuck with messages in flight", func(s *groupBuilder) { s.heartbeat(s.owner(), 1); s.Late, s.Unchanged = true, 2*time.Minute }, `
 			error stuck: the committed offset has been 5 for at least 2m0s, and a has messages in flight
 			The application has probably not committed that message. Look for a hung handler or a missing Commit. If the owner's other partitions advance, this one may only be waiting for its turn. In that case, add workers or make the handler faster.`},

@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/kafka-marshal/marshal/internal/admin/diagnose"
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 )
@@ -33,4 +34,26 @@ func TestSeekCountsAsAChangeUnlessThePartitionIsKnownToBeAtItsOffset(t *testing.
 		write(lease.Record{Kind: lease.KindDirective, Directive: seek})
 		assert.Equal(t, c.changes, r.unchangedSince(key).UnixMilli() == n, "seek %d", i)
 	}
+}
+
+func TestMessageHasJustArrivedIfARecentQuerySawAnEndBeforeIt(t *testing.T) {
+	m := memo{ends: map[lease.Key][]sighting{}}
+	for _, c := range []struct {
+		second, next, end int64
+		want              bool
+	}{
+		{0, 4, 5, false}, // the first query cannot know
+		{1, 5, 5, false},
+		{30, 5, 5, false},
+		{32, 5, 6, true},
+		{44, 5, 9, true},
+		{45, 5, 9, false},
+		{46, 6, 9, true},
+		{47, 6, 9, false},
+	} {
+		p := diagnose.Partition{Next: c.next, End: c.end}
+		m.noteEnd(&p, c.second*1000)
+		assert.Equal(t, c.want, p.JustArrived, "%+v", c)
+	}
+	assert.Len(t, m.ends[lease.Key{}], 1)
 }

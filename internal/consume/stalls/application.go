@@ -62,7 +62,7 @@ type lastOverdue struct {
 // still piling up, as in a healthy buffer or in a queue behind the oldest. Such a queue also stops growing
 // once its partition is full.
 //
-// If that last message has been skipped, the others are good. It is then m.stuckOn, until they are committed.
+// If that last message has been skipped, the others are probably good. It is then m.stuckOn, until they are committed.
 func (m *Monitor) findOverdue(parts []*Partition, now time.Duration) lastOverdue {
 	oldest, limit := oldestOf(parts), cmp.Or(m.config.StallTimeout, extension.MaxStall)
 	if !m.stuckOn.follows(oldest) {
@@ -72,12 +72,7 @@ func (m *Monitor) findOverdue(parts []*Partition, now time.Duration) lastOverdue
 		return lastOverdue{}
 	}
 	stopped := !m.awaited && now-m.last.at >= min(extension.MinStall, limit/2)
-	switch {
-	case m.last.p != nil && stopped:
-		return lastOverdue{}
-	case m.stuckOn != nil:
-		return lastOverdue{applies: true}
-	case m.last.p != nil && (!m.isPassed(oldest, now) || m.skippedSince(m.last.at)): // no reader seems to go on
+	if m.last.p != nil && (stopped || m.stuckOn == nil && (!m.isPassed(oldest, now) || m.skippedSince(m.last.at))) { // no reader seems to go on
 		return lastOverdue{}
 	}
 	last, several := lastOverdue{applies: true}, false
@@ -103,7 +98,7 @@ func (m *Monitor) findOverdue(parts []*Partition, now time.Duration) lastOverdue
 	if skipped && !pilingUp && m.othersGoOn(parts, skip) {
 		m.stuckOn = skip
 	}
-	if !several || pilingUp || skipped {
+	if !several || pilingUp || skipped || m.stuckOn != nil && last.Compare(m.stuckOn.delivery) <= 0 {
 		last.p = nil
 	}
 	return last

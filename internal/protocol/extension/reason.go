@@ -95,9 +95,9 @@ func (c Condition) read() reading {
 	}}
 	for _, kind := range []RemarkKind{LastTaken, LastOverdue, StuckAfterSkip, MayHang, Hung} {
 		if c.IsRemark() && begins(string(kind)) {
-			f.remark, f.remarkLast = kind, c.Offset
-			_, _ = fmt.Sscanf(reason[len(kind):], batchSuffix, &f.remarkLast) // only a batch has it
-			return f
+			last := c.Offset
+			_, _ = fmt.Sscanf(reason[len(kind):], batchSuffix, &last) // only a batch has it
+			return reading{remark: kind, remarkLast: last}
 		}
 	}
 	if c.Cause == CauseOutput {

@@ -101,7 +101,7 @@ func (r Remark) Text(now time.Time) string {
 	what += fmt.Sprintf(" of %s/%d", r.Key.Topic, r.Key.Partition)
 	switch r.Kind {
 	case StuckAfterSkip:
-		return fmt.Sprintf("%s was skipped %v ago, and its reader has not polled since", what, ago)
+		return fmt.Sprintf("%s was skipped %v ago, and its reader still seems to hang", what, ago)
 	case LastOverdue:
 		return fmt.Sprintf("the newest overdue message is %s, delivered %v ago", what, ago)
 	case Hung, MayHang:

@@ -3,8 +3,10 @@
 package integration
 
 import (
+	"cmp"
 	"fmt"
 	"math"
+	"slices"
 	"testing"
 	"time"
 
@@ -19,21 +21,24 @@ import (
 )
 
 // delivered returns the offsets of a partition that were delivered under a fencing token greater than
-// the given one, in the order of the delivery logs. It also returns the greatest token that it found.
+// the given one, in the order of their claims and deliveries. It also returns the greatest token that
+// it found.
 func (s *fixture) delivered(p testutil.Place, after int64) (offsets []int64, token int64) {
 	s.t.Helper()
 	logs, err := testutil.ReadHandoutLogs(s.dir)
 	require.NoError(s.t, err)
+	var deliveries []testutil.Handout
 	for _, l := range logs {
 		for _, h := range l.Handouts {
-			if h.Place != p || h.Token <= after {
-				continue
-			}
-			token = max(token, h.Token)
-			for o := h.First; o <= h.Last; o++ {
-				offsets = append(offsets, o)
+			if h.Place == p && h.Token > after {
+				deliveries = append(deliveries, h)
 			}
 		}
+	}
+	// The logs are ordered by name, which says nothing about which worker owned the partition first.
+	slices.SortStableFunc(deliveries, func(a, b testutil.Handout) int { return cmp.Compare(a.Token, b.Token) })
+	for _, h := range deliveries {
+		offsets, token = append(offsets, offsetRange(h.First, h.Last+1)...), h.Token
 	}
 	return offsets, token
 }

@@ -48,10 +48,8 @@
 //   - The demo and the integration tests cover the whole runtime, checked by "marshal verify",
 //     testutil.Judge and, independently, porcupine. They miss rare interleavings.
 //
-// Two targets test the checkers. "make mutants-list" disables each rule marked BREAK= in the
-// specification and requires a checker to fail; try "make sim BREAK=margin". "make mutation" makes small
-// changes to the pure packages and requires their tests to catch at least 90% of them.
-// dev/mutate/survivors.txt explains the harmless exceptions.
+// "make mutants-list" tests the checkers. It disables each rule marked BREAK= in the specification and
+// requires a checker to fail; try "make sim BREAK=margin".
 //
 // No test covers the separate snapshot producer or the 10 s limit on rereading the coordination topic.
 package sim

@@ -117,3 +117,35 @@ func TestTerminatedConsumersHoldNoFetchResponses(t *testing.T) {
 		runtime.KeepAlive(terminated)
 	})
 }
+
+// otherHeap is the memory that a consumer needs besides what MaxBufferedBytes and MaxInFlight limit:
+// responses being processed, requests and connections.
+const otherHeap = 8 << 20
+
+// The application never commits the first message, and reads on until MaxInFlight stops delivery.
+func TestMemoryIsBoundedBehindAStuckMessage(t *testing.T) {
+	k := newEnv(t)
+	require.NoError(t, k.CreateTopic("t", 1, nil))
+	_, err := k.Fill("t", 0, 200_000, 8)
+	require.NoError(t, err)
+	options := ConsumerOptions{MaxInFlight: 50_000, MaxBufferedBytes: 4 << 20, DrainTimeout: time.Millisecond}
+	bound := int64(options.MaxBufferedBytes) + 2*8*int64(options.MaxInFlight) + otherHeap
+	before := testenv.LiveHeap()
+
+	m := k.process("a", testGroup, 0)
+	c := k.consumer(m, options, "t")
+	ctx := within(t, patience)
+	for i := range options.MaxInFlight {
+		msg, err := c.FetchMessage(ctx)
+		require.NoError(t, err)
+		if i > 0 {
+			require.NoError(t, msg.Commit())
+		}
+	}
+	p := c.running()[0].partitions()[0]
+	waitFor(t, "the buffer to fill", func() bool {
+		s := p.buffer.Status()
+		return s.Blocked && s.Bytes >= 1<<20
+	})
+	assert.LessOrEqual(t, testenv.LiveHeap()-before, bound)
+}

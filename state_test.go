@@ -168,20 +168,6 @@ func TestStateHoldsTheGroupLockOnlyToCopyData(t *testing.T) {
 	assert.Less(t, testing.AllocsPerRun(5, func() { m.group.copyState(m) }), 500.0, "copyState must not allocate for each partition")
 }
 
-func BenchmarkState(b *testing.B) {
-	m := largeGroup(b)
-	b.Run("locked", func(b *testing.B) {
-		for b.Loop() {
-			m.group.copyState(m)
-		}
-	})
-	b.Run("total", func(b *testing.B) {
-		for b.Loop() {
-			m.State()
-		}
-	})
-}
-
 func TestStateStringShowsPausesDrainsAndMemberProblems(t *testing.T) {
 	at := time.Date(2026, 1, 2, 16, 4, 5, 0, time.FixedZone("CET", 3600))
 	s := State{

@@ -479,13 +479,6 @@ func TestClusterStartRequiresOnePortPerBroker(t *testing.T) {
 	assert.ErrorContains(t, err, "1 ports for 2 brokers")
 }
 
-func BenchmarkFill(b *testing.B) {
-	c := NewCluster(b, WithTopic("t", 1))
-	b.SetBytes(100)
-	_, err := c.Fill("t", 0, b.N, 100)
-	require.NoError(b, err)
-}
-
 // kfake can shut down while a request is in a control function, and then still carries that request out.
 func TestAClosedClusterDoesNotWriteToItsDataDir(t *testing.T) {
 	dir := t.TempDir()

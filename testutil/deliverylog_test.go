@@ -128,12 +128,3 @@ func TestOffsetRangeSetOperationsMatchPlainSetsOfNumbers(t *testing.T) {
 		check(a.without(b), func(o int64) bool { return as[o] && !bs[o] })
 	}
 }
-
-func BenchmarkHandout(b *testing.B) {
-	l, err := OpenHandoutLog(b.TempDir(), "a", "ca")
-	require.NoError(b, err)
-	for i := range b.N {
-		l.Handout(1, 2, "orders", 7, 1<<60, int64(i))
-	}
-	require.NoError(b, l.Close())
-}

@@ -128,31 +128,3 @@ func TestCollectorsOfTwoConsumersCanShareARegistry(t *testing.T) {
 	stop()
 	awaitSeries(t, registry, `marshal_problem{"orders",kind="terminated"} 1`, `marshal_handled_messages_total{"orders"} 2`)
 }
-
-// BenchmarkHeartbeats measures the gaps between the heartbeats of a member with 10,000 partitions,
-// by the broker's timestamps. Run it with -benchtime 300x.
-func BenchmarkHeartbeats(b *testing.B) {
-	broker := testutil.NewCluster(b)
-	m := join(b, broker)
-	registry := prometheus.NewRegistry()
-	registry.MustRegister(NewCollector(consume(b, broker, m, "t", 10_000)))
-	for _, mode := range []string{"idle", "scraped"} {
-		b.Run(mode, func(b *testing.B) {
-			var scraping, longest time.Duration
-			ticks, last := time.Tick(100*time.Millisecond), m.State().Instances[0].LastHeartbeat
-			for b.Loop() {
-				if <-ticks; mode == "scraped" {
-					began := time.Now()
-					get(b, registry)
-					scraping += time.Since(began)
-				}
-				if time.Since(last) > marshal.HeartbeatInterval { // the next one is due
-					at := m.State().Instances[0].LastHeartbeat
-					longest, last = max(longest, at.Sub(last)), at
-				}
-			}
-			b.ReportMetric(float64(longest.Milliseconds()), "ms-longest-gap")
-			b.ReportMetric(float64(scraping.Milliseconds())/float64(b.N), "ms/scrape")
-		})
-	}
-}

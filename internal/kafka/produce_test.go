@@ -202,17 +202,3 @@ func TestClosingAProducerEndsItsAppend(t *testing.T) {
 		assert.Less(t, time.Since(begin), 1500*time.Millisecond)
 	})
 }
-
-func BenchmarkAppend(b *testing.B) {
-	k := newCluster(b, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"))
-	c := dial(b, nil, k.ListenAddrs()...)
-	p := c.NewProducer("t", 0)
-	defer p.Close()
-	ms := []Message{{[]byte("group"), make([]byte, 100)}}
-	b.ReportAllocs()
-	for b.Loop() {
-		if _, err := p.Append(b.Context(), ms); err != nil {
-			b.Fatal(err)
-		}
-	}
-}

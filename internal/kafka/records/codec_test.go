@@ -12,6 +12,7 @@ import (
 	"github.com/klauspost/compress/s2"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // allocated runs f and returns the number of bytes allocated meanwhile.
@@ -194,7 +195,7 @@ func TestDecompressEstimatesBufferSizeFromTheLastBatch(t *testing.T) {
 	for name, exact := range map[string]bool{"lz4": false, "lz4Large": false, "zstdStream": false, "gzip": true, "zstd": true, "snappy": true, "snappyXerial": true} {
 		p := packers[name]
 		var content []byte
-		for _, r := range jsonRecords(2000, false) {
+		for _, r := range jsonRecords(2000) {
 			content = append(content, r.Value...)
 		}
 		packed := p.pack(content)
@@ -212,4 +213,16 @@ func TestDecompressEstimatesBufferSizeFromTheLastBatch(t *testing.T) {
 			assert.Equal(t, want, cap(got), name)
 		}
 	}
+}
+
+// jsonRecords returns records like those that applications write: similar JSON values of about 100 bytes.
+func jsonRecords(n int) []kmsg.Record {
+	r := rand.New(rand.NewPCG(1, 1))
+	out := make([]kmsg.Record, n)
+	for i := range out {
+		value := fmt.Sprintf(`{"id":%08d,"user":%06d,"action":"page.view","ms":%05d,"url":"https://example.com/p/%06d"}`,
+			i, r.IntN(1e6), r.IntN(1e5), r.IntN(1e6))
+		out[i] = kmsg.Record{OffsetDelta: int32(i), TimestampDelta64: int64(i / 10), Key: fmt.Appendf(nil, "%08d", r.IntN(1e8)), Value: []byte(value)}
+	}
+	return out
 }

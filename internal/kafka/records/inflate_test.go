@@ -59,7 +59,7 @@ func sampleContents(r *rand.Rand) [][]byte {
 		out = append(out, bytes.Repeat(sample(r, distance), 1000/distance))
 	}
 	var text []byte
-	for _, r := range jsonRecords(3000, false) {
+	for _, r := range jsonRecords(3000) {
 		text = append(text, r.Value...)
 	}
 	var skew []byte // each letter is half as frequent as the previous one, which gives codes of every length

@@ -368,36 +368,3 @@ func TestRollingHashRestartsAtABase(t *testing.T) {
 	s.heartbeatAt("b", p, hash+5)
 	assert.Equal(t, Fine, s.outcome, "hashes from before the Base must be forgotten")
 }
-
-func BenchmarkTakeHeartbeat(b *testing.B) {
-	rec, value, l := heartbeats()
-	b.ReportAllocs()
-	var events []lease.Event
-	for b.Loop() {
-		rec.Offset++
-		rec.Seq++
-		events, _ = l.Take(rec, value, events[:0])
-		rec.Heartbeat.P, rec.Heartbeat.Hash = l.Position()
-	}
-}
-
-// BenchmarkApplyHeartbeat applies the heartbeats of BenchmarkTakeHeartbeat directly to the world state.
-// The difference is the cost of this package.
-func BenchmarkApplyHeartbeat(b *testing.B) {
-	rec, _, l := heartbeats()
-	b.ReportAllocs()
-	var events []lease.Event
-	for b.Loop() {
-		rec.Offset++
-		rec.Seq++
-		events = l.World().Apply(rec, events[:0])
-		rec.Heartbeat.P, rec.Heartbeat.Hash = l.Position()
-	}
-}
-
-func heartbeats() (*lease.Record, []byte, *Log) {
-	s := &shard{seqs: map[string]uint64{}, log: NewLog(emptyBase(coordination, 0))}
-	s.join("a")
-	rec := &lease.Record{Kind: lease.KindHeartbeat, Version: 2, Offset: s.next, Instance: id("a"), Seq: 1, Heartbeat: lease.Heartbeat{P: -1}}
-	return rec, make([]byte, 120), s.log
-}

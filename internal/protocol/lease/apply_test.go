@@ -1,6 +1,7 @@
 package lease
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -33,3 +34,27 @@ func TestApplyAppendsToTheCallersEvents(t *testing.T) {
 	events := w.Apply(&rec, before)
 	assert.Equal(t, []EventKind{Newer, Renewed, Joined}, []EventKind{events[0].Kind, events[1].Kind, events[2].Kind})
 }
+
+// worldWithOwners returns a world state in which each instance owns the same number of partitions of
+// one topic. It also returns each instance's epoch.
+func worldWithOwners(instances, each int) (*World, []int64) {
+	w := NewWorld(TopicID{})
+	epochs := make([]int64, instances)
+	var events []Event
+	for i := range instances {
+		rec := join(fmt.Sprintf("client-%d", i))
+		rec.Join.TopicID = TopicID{}
+		rec.Instance, rec.Seq, rec.Offset = numbered(i), 1, w.Last()+1
+		events = w.Apply(&rec, events[:0])
+		claim := Record{Kind: KindClaim, Instance: numbered(i), Seq: 2, Offset: w.Last() + 1}
+		for p := range each {
+			claim.Claim.Keys = append(claim.Claim.Keys, Key{"topic", int32(i*each + p)})
+		}
+		epochs[i] = claim.Offset
+		events = w.Apply(&claim, events[:0])
+	}
+	return w, epochs
+}
+
+// numbered returns the ID of the i-th instance.
+func numbered(i int) InstanceID { return InstanceID{1, byte(i), byte(i >> 8)} }

@@ -255,29 +255,3 @@ func TestPeerHeartbeatAllocationsDoNotGrowWithPartitions(t *testing.T) {
 	}
 	assert.Equal(t, cost(1), cost(2000))
 }
-
-func BenchmarkStepOfAnothersHeartbeat(b *testing.B) {
-	for _, n := range []int32{10, 1000} {
-		b.Run(fmt.Sprintf("keys=%d", n), func(b *testing.B) {
-			m, log, now := settledMember(b, n)
-			offset, _ := log.Position()
-			other := lease.Record{Kind: lease.KindJoin, Instance: instance("other"), Seq: 1, Offset: offset + 1, Join: lease.Join{Client: "o", TTL: 10 * time.Second}}
-			events, _ := log.Take(&other, nil, nil)
-			m.Step(events, now)
-			events = []lease.Event{{Kind: lease.Renewed, Instance: instance("other"), Author: instance("other"), Seq: 2}}
-			b.ReportAllocs()
-			for b.Loop() {
-				m.Step(events, now)
-			}
-		})
-	}
-}
-
-func BenchmarkReconcile(b *testing.B) {
-	m, _, now := settledMember(b, 1000)
-	b.ReportAllocs()
-	for b.Loop() {
-		m.claims.stale = true
-		m.Tick(now)
-	}
-}

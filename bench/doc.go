@@ -23,9 +23,9 @@
 //   - CONTROL=idle runs only the rebalancing parts that match this regular expression: join, handover,
 //     kill9, cold and idle.
 //   - ROUNDS=7 is the number of times that each client reads each topic.
-//   - COMMIT=b0d0893 measures the library of that commit, with the working tree's workloads and
-//     thresholds. They need 4e61078 or later.
-//   - BESIDE=b0d0893 also runs the library of that commit in each round of the workloads in overhead.go, and
+//   - COMMIT=13aa29e3 measures the library of that commit, with the working tree's workloads and
+//     thresholds. They need 0.13.0 (da17c2b0) or later.
+//   - BESIDE=13aa29e3 also runs the library of that commit in each round of the workloads in overhead.go, and
 //     prints the ratios of both to the workload's peer and to each other.
 //   - RESULTS=file accumulates partial runs in a file. Use a separate file for each commit.
 //   - STRICT=1 fails if a threshold is missed.

@@ -23,10 +23,9 @@ func travel(t *Travels, o Origin, h History, outcome Outcome, now time.Duration)
 }
 
 func TestMessagesAreSuspectedOfCrashesOnlySoonAfterAFailover(t *testing.T) {
-	travels, offset := NewTravels(256), int64(0)
+	travels := NewTravels()
 	breaks := func(inherited bool, token int64, now time.Duration) bool {
-		offset++
-		return travel(travels, Origin{Offset: offset, Token: token, Inherited: inherited}, History{}, Broken, now).IsSuspect()
+		return travel(travels, Origin{Token: token, Inherited: inherited}, History{}, Broken, now).IsSuspect()
 	}
 	assert.False(t, breaks(false, 1, 0))
 	assert.True(t, breaks(true, 2, 0))
@@ -38,23 +37,8 @@ func TestMessagesAreSuspectedOfCrashesOnlySoonAfterAFailover(t *testing.T) {
 	assert.False(t, breaks(true, 3, 2*time.Hour+firstPeriod))
 }
 
-// A forwarder of an earlier release does not report that its service is down, so partitions that come
-// from it are never marked as inherited.
-func TestMessageThatBreaksConnectionsUnderTwoClaimsIsACrashSuspect(t *testing.T) {
-	travels := NewTravels(2)
-	breaks := func(offset, token int64) bool {
-		return travel(travels, Origin{Offset: offset, Token: token}, History{}, Broken, 0).IsSuspect()
-	}
-	for offset := range int64(1000) {
-		assert.False(t, breaks(offset, 1))
-		assert.False(t, breaks(offset, 1))
-	}
-	assert.True(t, breaks(995, 2))
-	assert.LessOrEqual(t, len(travels.recent)+len(travels.earlier), 16)
-}
-
 func TestCrashSuspicionEndsWhenServiceSurvivesTheMessage(t *testing.T) {
-	travels, o := NewTravels(2), Origin{Inherited: true}
+	travels, o := NewTravels(), Origin{Inherited: true}
 	h := travel(travels, o, History{}, Failed, 0)
 	assert.False(t, h.IsSuspect())
 	h = travel(travels, o, h, Down, 0)
@@ -69,7 +53,7 @@ func TestFailedMessageIsSuspectedOnlyIfTheServiceCrashesSoonAfter(t *testing.T) 
 		takes, lastBlamed time.Duration
 	}{{Failed, second, 9 * second}, {Failed, 20 * second, 24 * second}, {TimedOut, timeout, 34 * second}} {
 		for _, crash := range []Outcome{Broken, Down} {
-			travels, o := NewTravels(2), Origin{Inherited: true}
+			travels, o := NewTravels(), Origin{Inherited: true}
 			h := travels.End(o, travels.Start(o, 0), Result{Outcome: c.outcome}, Verdict{}, Reach{}, c.takes).History
 			assert.True(t, travel(travels, o, h, crash, c.lastBlamed).IsSuspect(), "%+v", c)
 			assert.False(t, travel(travels, o, h, crash, c.lastBlamed+second).IsSuspect(), "%+v", c)
@@ -78,7 +62,7 @@ func TestFailedMessageIsSuspectedOnlyIfTheServiceCrashesSoonAfter(t *testing.T) 
 }
 
 func TestCrashSuspectThatKeepsFailingWithoutCrashIsCleared(t *testing.T) {
-	travels, h := NewTravels(2), History{journey: journey{travelled: true}}
+	travels, h := NewTravels(), History{journey: journey{travelled: true}}
 	fails := func(upSince, now time.Duration) bool {
 		h = travels.End(Origin{}, false, Result{Outcome: Failed}, Verdict{History: h}, Reach{Since: upSince}, now).History
 		return h.IsSuspect()

@@ -150,6 +150,8 @@ func (s *source) mayImport(at placement, target string) bool {
 		return false
 	case groupOf(s.pkg) >= 0 && groupOf(target) > groupOf(s.pkg):
 		return false
+	case s.test && target == "internal/protocol/wire": // to measure encoded records; the codec has no clock or socket
+		return true
 	case s.test:
 		return to.layer <= at.layer || at.layer >= edgeLayer && (holdsTarget("testutil") || holdsTarget("internal/testenv"))
 	case at.only != nil:

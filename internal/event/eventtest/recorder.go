@@ -11,12 +11,11 @@ import (
 	"github.com/kafka-marshal/marshal/internal/event"
 )
 
-// Recorder keeps every report, without any delay or rate limit. The zero value is ready to use, and
+// Recorder keeps every event and problem, without any delay or rate limit. The zero value is ready to use, and
 // it is safe for concurrent use.
 type Recorder struct {
 	mu       sync.Mutex
 	events   []event.Event
-	lines    []string
 	problems map[string]error
 }
 
@@ -29,12 +28,8 @@ func (r *Recorder) Emit(_ logrus.Level, e event.Event) {
 	r.events = append(r.events, e)
 }
 
-// Log records a log line.
-func (r *Recorder) Log(_ logrus.Level, text string) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.lines = append(r.lines, text)
-}
+// Log discards a log line.
+func (r *Recorder) Log(logrus.Level, string) {}
 
 // Report records an event and its problem.
 func (r *Recorder) Report(key string, _ time.Duration, e event.Event) { r.Remind(key, e) }
@@ -62,13 +57,6 @@ func (r *Recorder) Events() []event.Event {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.events)
-}
-
-// Lines returns the texts passed to Log.
-func (r *Recorder) Lines() []string {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return slices.Clone(r.lines)
 }
 
 // Problem returns the problem with this key, or nil if there is none.

@@ -2,6 +2,7 @@ package lease
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"slices"
 	"testing"
 	"time"
@@ -26,6 +27,28 @@ func TestRendezvousOrderSortsInstancesByDescendingSortKey(t *testing.T) {
 		one, next := Place([]byte("x"), ids[i]), Place([]byte("x"), in)
 		assert.Positive(t, bytes.Compare(one[:], next[:]))
 	}
+}
+
+func TestRendezvousOrderIsBySHA256LargestFirst(t *testing.T) {
+	ids := []InstanceID{id("a"), id("b"), id("c"), id("d"), id("e"), id("f")}
+	sum := func(i InstanceID) string {
+		s := sha256.Sum256(append([]byte("key"), i[:]...))
+		return string(s[:])
+	}
+	want := slices.Clone(ids)
+	for i := range want {
+		for j := range want[:i] {
+			if sum(want[i]) > sum(want[j]) {
+				want[i], want[j] = want[j], want[i]
+			}
+		}
+	}
+	Rank([]byte("key"), ids)
+	assert.Equal(t, want, ids)
+	other := slices.Clone(ids)
+	Rank([]byte("another"), other)
+	assert.NotEqual(t, ids, other)
+	Rank(nil, nil)
 }
 
 func TestWorldIteratorsStopWhenYieldReturnsFalse(t *testing.T) {

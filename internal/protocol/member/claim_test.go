@@ -29,7 +29,7 @@ func TestClaimsLargerThanTheLimitAreSplit(t *testing.T) {
 	claims := p.recordsOf(lease.KindClaim)
 	require.Greater(t, len(claims), 2)
 	for _, c := range claims {
-		assert.LessOrEqual(t, c.SizeBound(), 2*minRecordSize)
+		assert.LessOrEqual(t, encodedSize(c), minRecordSize)
 	}
 	assert.Equal(t, 1000, p.numRunning())
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
+	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 )
 
 var rangesTopic = lease.TopicID{7}
@@ -134,5 +135,5 @@ func TestReleaseOfALargeTopicWithRangesAndLeaderEpochsFitsInARecord(t *testing.T
 	release := p.recordsOf(lease.KindRelease)[0]
 	assert.Len(t, release.Release.Keys[0].Reached, partitions)
 	assert.NotEmpty(t, release.Release.Keys[0].Finished[partitions-1])
-	assert.Less(t, release.SizeBound(), 1<<20) // wire.MaxRecord
+	assert.Less(t, encodedSize(release), wire.MaxRecord)
 }

@@ -395,7 +395,7 @@ func TestReleasesLargerThanTheLimitAreSplit(t *testing.T) {
 	s.pass(3 * time.Second)
 	require.Greater(t, len(p.recordsOf(lease.KindRelease)), 2)
 	for _, r := range p.recordsOf(lease.KindRelease) {
-		assert.LessOrEqual(t, r.SizeBound(), 2*minRecordSize)
+		assert.LessOrEqual(t, encodedSize(r), minRecordSize)
 	}
 	assert.Zero(t, p.log.World().HeldCount(p.id))
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/kafka-marshal/marshal/internal/protocol/history"
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
 	"github.com/kafka-marshal/marshal/internal/protocol/policy"
+	"github.com/kafka-marshal/marshal/internal/protocol/wire"
 )
 
 const ms = time.Millisecond
@@ -334,3 +335,5 @@ func (m *Member) unconfirmed(k lease.Key) (Position, bool) {
 	}
 	return Position{}, false
 }
+
+func encodedSize(r lease.Record) int { return len(wire.AppendRecord(nil, &r)) }

@@ -188,7 +188,7 @@ func TestHeartbeatIsSplitByTopicIDAndBySize(t *testing.T) {
 		topics, rest = m.pack(rest)
 		total += before - len(rest)
 		rec := lease.Record{Kind: lease.KindHeartbeat, Heartbeat: lease.Heartbeat{Topics: topics}}
-		assert.LessOrEqual(t, rec.SizeBound(), minRecordSize+256)
+		assert.LessOrEqual(t, encodedSize(rec), minRecordSize)
 	}
 	assert.Equal(t, 1000, total)
 }
@@ -201,9 +201,9 @@ func TestOversizedHeartbeatIsFollowedAtOnceByAnEmptyOne(t *testing.T) {
 		p.done[k] = 7
 		p.do(p.m.Positions([]Position{{Key: k, Epoch: p.keys[k].Epoch, Next: 7}}, lease.Load{}, p.clock(false)))
 	}
-	limit := 6000 // the broker's size limit
+	limit := 1000 // the broker's size limit
 	refused := 0
-	p.lose = func(r *lease.Record) bool { return r.SizeBound() > limit }
+	p.lose = func(r *lease.Record) bool { return encodedSize(*r) > limit }
 	n := len(p.written)
 	for i := 0; i < 200; i++ {
 		s.pass(100 * ms)

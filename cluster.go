@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -335,33 +336,6 @@ func (c *KafkaCluster) Close(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// State returns the state of each group that this process follows, sorted by group ID. These are
-// the groups of its Marshalers or, with [WithAllGroups], all groups in the coordination topic. It
-// makes no request. After Terminate the result is empty.
-//
-// An observer follows up to 1,024 groups per partition of the coordination topic. Beyond that it
-// logs a warning and forgets the groups that have been inactive longest.
-func (c *KafkaCluster) State() []State {
-	c.mustBeReal()
-	states := []State{}
-	if c.Terminated() {
-		return states
-	}
-	for _, followed := range c.follower.Groups() {
-		g := groupOf(followed)
-		var m *Marshaler
-		g.mu.Lock()
-		if len(g.members) > 0 {
-			m = g.members[0]
-		}
-		g.mu.Unlock()
-		if m != nil || c.settings.observes {
-			states = append(states, g.state(m))
-		}
-	}
-	return states
-}
-
 func (c *KafkaCluster) newFollower(topicID lease.TopicID) *follow.Follower {
 	return follow.New(c.ctx, follow.Config{
 		Client: c.client, Clock: c.clock, Logger: c.logger, Topic: c.settings.topic, TopicID: topicID, Heartbeat: c.settings.heartbeat,
@@ -377,6 +351,21 @@ func (c *KafkaCluster) forget(m *Marshaler) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.marshalers, m)
+}
+
+// forgetCluster makes the members start over when the Kafka client moves to another cluster. It ends every
+// instance and claim, and drops the offsets that outlast a claim. The client has by then stopped all work
+// on the old cluster; see kafka.Client.OnMove.
+func (c *KafkaCluster) forgetCluster(notice string) {
+	notice += "; all claims are lost, and each group starts again from the offsets that it has there"
+	c.logger.Warn(nil, "marshal: "+notice)
+	c.follower.ForgetCluster()
+	c.mu.Lock()
+	members := slices.Collect(maps.Keys(c.marshalers))
+	c.mu.Unlock()
+	for _, m := range members {
+		m.forgetCluster(notice)
+	}
 }
 
 // newShardReader returns a reader of one partition of the coordination topic, whatever its ID.

@@ -281,6 +281,34 @@ func (m *Marshaler) reportProblem(key string, period time.Duration, e Event) {
 	}
 }
 
+// Events is like [Marshaler.Events], limited to this consumer's topics and to the membership:
+// HandOutSuspended, HandOutResumed, ClientIDInUse, UpgradeNeeded, HistoryDiffers, ForeignRecord,
+// Trouble, and the Member events of this client id. The sequence ends when ctx ends, or after the
+// last event of a terminated consumer.
+func (c *Consumer) Events(ctx context.Context) iter.Seq[Event] {
+	c.mustBeReal()
+	return c.m.subscribe(ctx, func(e Event) bool { return c.concerns(&e) }, c.closed)
+}
+
+// concerns reports whether an event belongs in this consumer's Events.
+func (c *Consumer) concerns(e *Event) bool {
+	switch {
+	case e.Topic != "":
+		return c.topicSet.Tracks(e.Topic)
+	case e.Kind == MemberJoined, e.Kind == MemberLeft, e.Kind == MemberParked, e.Kind == MemberEvicted,
+		e.Kind == MemberDrained, e.Kind == MemberUndrained:
+		return e.Client == c.m.clientID
+	}
+	return true
+}
+
+// reportProblem is Marshaler.reportProblem for a problem of this consumer alone.
+func (c *Consumer) reportProblem(key string, period time.Duration, e Event) {
+	if c.health.Report(key, e.problem(), period, e.began(), time.Now()) {
+		c.m.emit(logrus.WarnLevel, e)
+	}
+}
+
 // reporter is the event.Reporter of a Marshaler or of one of its Consumers.
 type reporter struct {
 	m        *Marshaler

@@ -51,6 +51,73 @@ func failsProbe(health, target error) bool {
 	})
 }
 
+// Healthy returns nil if the member and its Consumers are working normally. Otherwise it joins all
+// current problems into one error, for use with [errors.Is] and [errors.As]. It makes no request.
+//
+// A restart can fix these, so they should fail a liveness probe:
+//   - [ErrTerminated]: the Marshaler was terminated.
+//   - [ErrStalled]: the application is not processing its messages, and may be hung. It also reports a
+//     partition at MaxInFlight, which [Marshaler.LivenessHandler] does not count.
+//
+// A restart does not fix these:
+//   - [ErrSuspended]: the member is joining, or its lease is not confirmed. Delivery resumes
+//     automatically, so fail only a readiness probe.
+//   - [ErrUpgradeNeeded]: the group uses a newer protocol version. Deploy that version.
+//   - [*PartitionError]: a partition cannot be read. See its cause.
+//   - [ErrHandlerFailed]: a message keeps failing under [Consumer.Run], or an OnAssigned hook does.
+//   - Any other error: a duplicate client ID, a missing topic, mixed ClaimEntireTopic settings, a hook
+//     that does not return, a member whose release is too old, or brokers that reject requests or do
+//     not respond.
+//
+// ErrStalled remains after the claim has moved or ended, until the application requests or waits
+// for a message, receives one from ConsumeChannel, or commits one.
+//
+// A problem that may be transient appears once it has lasted for 2 s. It disappears with its cause
+// or, if only failed attempts reveal it, after 5 s plus one retry period (CommitInterval,
+// WatchInterval, RetryBackoffMax or the request timeout).
+func (m *Marshaler) Healthy() error {
+	m.mustBeReal()
+	if m.Terminated() {
+		return ErrTerminated
+	}
+	errs := m.membership()
+	m.group.mu.Lock()
+	consumers := slices.Clone(m.consumers)
+	m.group.mu.Unlock()
+	for _, c := range consumers {
+		errs = append(errs, c.healthErrors()...)
+	}
+	return errors.Join(errs...)
+}
+
+var (
+	errReplaying        = fmt.Errorf("%w: the group's history is being read", ErrSuspended)
+	errJoining          = fmt.Errorf("%w: joining the group", ErrSuspended)
+	errLeaseUnconfirmed = fmt.Errorf("%w: the lease was not confirmed in time", ErrSuspended)
+)
+
+// membership returns the problems with the lease and with access to the coordination topic.
+func (m *Marshaler) membership() []error {
+	var errs []error
+	m.group.mu.Lock()
+	switch {
+	case m.outdated:
+		errs = append(errs, ErrUpgradeNeeded)
+	case !m.group.Live():
+		errs = append(errs, errReplaying)
+	case m.member == nil || m.group.Log().World().Instance(m.instance) == nil:
+		errs = append(errs, errJoining)
+	case !m.leaseValid():
+		errs = append(errs, errLeaseUnconfirmed)
+	}
+	m.group.mu.Unlock()
+	if err := m.lastError(); len(errs) > 0 && err != nil && !errors.Is(err, ErrUpgradeNeeded) {
+		errs[0] = fmt.Errorf("%w: %w", errs[0], err)
+	}
+	now := time.Now()
+	return slices.Concat(errs, m.cluster.logger.Problems.Lasting(now), m.group.Problems(now), m.problems.Lasting(now))
+}
+
 // Healthy is like [Marshaler.Healthy], limited to this consumer's topics and the membership. It
 // returns ErrTerminated after Terminate or Close.
 func (c *Consumer) Healthy() error {

@@ -7,8 +7,8 @@ replace github.com/kafka-marshal/marshal => ../..
 require (
 	github.com/kafka-marshal/marshal v0.0.0-00010101000000-000000000000
 	github.com/stretchr/testify v1.12.1
-	github.com/twmb/avro v1.12.0
-	github.com/twmb/franz-go/pkg/sr v1.9.0
+	github.com/twmb/avro v1.12.1
+	github.com/twmb/franz-go/pkg/sr v1.10.1
 )
 
 require (

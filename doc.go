@@ -2,8 +2,24 @@
 // to a consumer group: workers coordinate through one Kafka topic, __marshal, so moving a partition
 // pauses only that partition, and a slow handler does not cost a worker its membership.
 //
-// Most workers need three calls. They join a group with [NewMarshaler], subscribe with
-// [Marshaler.NewConsumer], and let [Consumer.Run] call a handler, concurrently and in key order:
+// Most workers need only a few of its functions. To have Marshal call a handler, use these five:
+//
+//   - [NewMarshaler] joins a group.
+//   - [Marshaler.NewConsumer] subscribes to topics.
+//   - [Consumer.Run] calls the handler for each message, concurrently and in key order.
+//   - [Permanent] marks a handler's error that no retry can fix.
+//   - [Marshaler.Terminate] leaves the group.
+//
+// To read from a channel in a loop of your own, use these six:
+//
+//   - [NewMarshaler] joins a group.
+//   - [Marshaler.NewConsumer] subscribes to topics.
+//   - [Consumer.ConsumeChannel] returns the channel of messages.
+//   - [Consumer.Commit] marks one message as processed.
+//   - [Marshaler.PrintState] logs who owns each partition.
+//   - [Marshaler.Terminate] closes the channel and leaves the group.
+//
+// This worker uses Run:
 //
 //	// work passes each message of the topic "orders" to handle until ctx ends.
 //	func work(ctx context.Context, clientID string, brokers []string, handle marshal.Handler) error {

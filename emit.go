@@ -30,6 +30,8 @@ type Output struct {
 	// A broker also uses it to tell how long a producer has been idle. A time older than its
 	// producer.id.expiration.ms, a day by default, can make it forget the producer. Without
 	// [ConsumerOptions.ExactlyOnce], an output that is sent again after a lost response can then be written twice.
+	// Before Kafka 3.4, the setting is transactional.id.expiration.ms, seven days by default. To backfill old
+	// events safely, use ExactlyOnce, put the event time in a header, or raise that setting.
 	Timestamp time.Time
 }
 

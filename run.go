@@ -145,14 +145,16 @@ type RunOptions struct {
 	// With it, a retry waits until other calls succeed, for at most RetryBackoffMax, and a few retries
 	// probe for the end of the outage. Failures count towards MaxAttempts only while other calls succeed,
 	// so a bad message becomes a dead letter after MaxOutage if there is no other traffic. Each attempt
-	// takes at least as long as another call. If only some keys fail, as with one shard down, that looks
-	// like bad messages; use [RetryAfter].
+	// takes at least as long as another call, so among calls of 20 s, five attempts take two to six minutes.
+	// If only some keys fail, as with one shard down, that looks like bad messages; use [RetryAfter].
 	//
 	// Defaults to 0, which counts every failure.
 	MaxOutage time.Duration
 	// RateLimit is the most handler calls per second for the whole group, retries included. Each worker
 	// takes the fraction that it owns of its topics' partitions, and uses it on any of them. The group
-	// stays below the limit if some workers have less to do. Give all workers the same value.
+	// stays below the limit if some workers have less to do. Give all workers the same value. A worker can
+	// save up 50 ms of its share, plus one call. Workers that subscribe to different topics each apply the
+	// limit to their own set of topics.
 	//
 	// With a handler that returns within microseconds, it doubles or triples the CPU for a message under Run,
 	// because each call is then admitted separately. Defaults to 0, no limit.
@@ -277,7 +279,8 @@ func RetryAfter(err error, d time.Duration) error { return run.Delay(err, d, fal
 
 // Unavailable is like [RetryAfter], but the whole worker starts no call for d. It then starts one, and one
 // more at a time with each result that is not Unavailable. Use it when a dependency is down or throttles all
-// requests. The worker keeps its partitions and stays live. The result is never nil, even if err is.
+// requests. The worker keeps its partitions and stays live. The same applies if OnDeadLetter returns it.
+// The result is never nil, even if err is.
 func Unavailable(err error, d time.Duration) error { return run.Delay(err, d, true) }
 
 // Postpone returns an error, never nil, that asks for this message again after d. Use it for a message
@@ -288,6 +291,10 @@ func Unavailable(err error, d time.Duration) error { return run.Delay(err, d, tr
 // The delay is not stored. A handover or shutdown does not wait for it, and the next owner calls the handler
 // at once. So compute d from the message each time, for example from its timestamp. Postponed messages count
 // towards MaxInFlight and MaxBufferedBytes, and each call counts towards RunOptions.RateLimit.
+//
+// The call does not count for MaxCrashes, StallTimeout or BalanceByLoad, and the attempts of earlier failures
+// are kept. In [Stats] it counts in Postponed and HandlerTime, and the next call does not count in Retried.
+// OnDeadLetter may return Postpone too.
 //
 // If d is below a millisecond, as when it is zero or negative, the message waits about 10 ms. That doubles each
 // time in a row, up to 30 s. [Permanent], [RetryAfter] and [Unavailable] take precedence if they wrap the error

@@ -3,6 +3,14 @@
 //
 // The page has no authentication. It shows client IDs, host names, topics and offsets, so mount it
 // where you would mount net/http/pprof.
+//
+// The page has these limits:
+//
+//   - The list has figures for the first 200 groups. Any valid group ID works, up to 1,024 bytes of UTF-8.
+//   - A group's page is designed for up to 10,000 partitions and 200 members.
+//   - The charts cover only the time for which the page was open, up to 15 minutes.
+//   - The timeline covers the last hour, up to 30,000 changes.
+//   - The server keeps the charts and timelines of 16 groups.
 package statuspage
 
 import (

@@ -625,7 +625,7 @@ func TestUnreadTopicClaimsChannelBlocksNothingAndHoldsLatestMap(t *testing.T) {
 		k := collect(t, c1)
 		heard := listen(t, c1)
 		eventually(t, "member a to own all topics", func() bool { return claimCount(m1) == 5 })
-		for round := 0; len(heard.of(ClaimStarted, ClaimReleased)) < 50; round++ {
+		for round := 0; len(heard.Of(ClaimStarted, ClaimReleased)) < 50; round++ {
 			m2, err := NewMarshaler("b", testGroup, b.Addrs(), b.network(), longLease, WithLogger(testutil.Logger(t)))
 			require.NoError(t, err)
 			b.consumer(m2, whole, topics...)
@@ -633,7 +633,7 @@ func TestUnreadTopicClaimsChannelBlocksNothingAndHoldsLatestMap(t *testing.T) {
 			m2.Terminate()
 			eventually(t, "member a to own all topics again", func() bool { return claimCount(m1) == 5 })
 			b.ProduceNumbered("t", 4, round, 1)
-			eventually(t, "the new message", func() bool { return len(k.offsets("t", 0)) == round+1 })
+			eventually(t, "the new message", func() bool { return len(k.Offsets("t", 0)) == round+1 })
 		}
 		m2 := b.marshaler("b")
 		b.consumer(m2, whole, topics...)

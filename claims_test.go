@@ -84,8 +84,8 @@ func TestReleaseWhileDrainingHandsOverAtOnce(t *testing.T) {
 				return claims[id] != nil && testenv.IsClosed(claims[id].Draining())
 			})
 			require.NoError(t, claims[id].Release(within(t, patience), 6))
-			eventually(t, "the new owner to read the remaining messages", func() bool { return len(k2.offsets("t", id)) == 4 })
-			assert.EqualValues(t, 6, k2.offsets("t", id)[0])
+			eventually(t, "the new owner to read the remaining messages", func() bool { return len(k2.Offsets("t", id)) == 4 })
+			assert.EqualValues(t, 6, k2.Offsets("t", id)[0])
 			delete(claims, id)
 		}
 		m1.group.mu.Lock()

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -33,7 +34,7 @@ func TestTerminateWithoutReleaseSavesCommitsMadeWhileTheBrokerIsSlow(t *testing.
 				b.ProduceNumbered("t", 1, 0, 20)
 				m := b.marshaler("a")
 				c := b.consumer(m, rareCommits, "t")
-				held := fetchUncommitted(t, c, 10)
+				held := testenv.FetchUncommitted(t, c, 10)
 				require.NoError(t, c.Flush(within(t, patience)))
 
 				fault := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{slow}, Do: testutil.DelayRequests, Delay: delay})
@@ -62,7 +63,7 @@ func TestTerminateWithoutReleaseSavesCommitsMadeWhileTheBrokerIsSlow(t *testing.
 				m.Terminate()
 				fault.Remove()
 				restarted := b.consumer(b.marshaler("a"), rareCommits, "t")
-				assert.Equal(t, tc.next, fetchUncommitted(t, restarted, 1)[0].Offset)
+				assert.Equal(t, tc.next, testenv.FetchUncommitted(t, restarted, 1)[0].Offset)
 			})
 		}
 	}

@@ -281,7 +281,7 @@ func TestAnApplicationThatReceivesNothingKeepsItsPartitions(t *testing.T) {
 		eventually(t, "Healthy to report the stall", func() bool { return errors.Is(c.Healthy(), ErrStalled) }) // takes several times StallTimeout
 		assert.ErrorContains(t, c.Healthy(), "the application is not reading")
 		assert.Equal(t, 2, claimCount(m))
-		assert.Empty(t, heard.of(ClaimGivenUp))
+		assert.Empty(t, heard.Of(ClaimGivenUp))
 		for _, p := range c.Stats().Partitions {
 			assert.Zero(t, p.InFlight)
 		}
@@ -375,7 +375,7 @@ func offeringClaim(t *testing.T) (*claim, <-chan *Message) {
 	ch := c.ConsumeChannel()
 	require.NoError(t, (<-ch).Commit())
 	eventually(t, "a message in the channel", func() bool { return offer(c.dispatcher) != nil })
-	t.Cleanup(func() { b.crash(m) }) // the member does not know that the claim has ended, so Terminate would wait for its release
+	t.Cleanup(func() { b.Crash(m) }) // the member does not know that the claim has ended, so Terminate would wait for its release
 	return c.running()[0], ch
 }
 

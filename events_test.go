@@ -47,9 +47,9 @@ func TestLeavingMemberReportsNoSuspendedDelivery(t *testing.T) {
 		m.wg.Wait()
 		m.runOnce() // the loop may run once more before Close ends it
 		m.Terminate()
-		<-heard.done
-		assert.Len(t, heard.of(MemberLeft), 1)
-		assert.Empty(t, heard.of(HandOutSuspended))
+		<-heard.Done
+		assert.Len(t, heard.Of(MemberLeft), 1)
+		assert.Empty(t, heard.Of(HandOutSuspended))
 	})
 }
 
@@ -115,13 +115,13 @@ func TestConsumerReceivesHistoryDiffersAndUpgradeNeededEvents(t *testing.T) {
 		m := b.marshaler("a")
 		heard := listen(t, m)
 		_, own := b.listenedConsumer(t, m, ConsumerOptions{}, "t")
-		eventually(t, "claims", func() bool { return len(heard.of(ClaimStarted)) == 4 })
+		eventually(t, "claims", func() bool { return len(heard.Of(ClaimStarted)) == 4 })
 		m.group.mu.Lock()
 		m.group.Emit(logrus.ErrorLevel, event.Event{Kind: event.HistoryDiffers, Text: "the snapshot differs"})
 		m.notice(member.Notice{Kind: member.UpgradeNeeded})
 		m.group.mu.Unlock()
-		own.wait(t, HistoryDiffers)
-		e := own.wait(t, UpgradeNeeded)
+		own.Wait(t, HistoryDiffers)
+		e := own.Wait(t, UpgradeNeeded)
 		assert.ErrorIs(t, e.Err, ErrUpgradeNeeded)
 		assert.ErrorIs(t, m.Healthy(), ErrUpgradeNeeded)
 	})
@@ -138,10 +138,10 @@ func TestEachKindOfBadCoordinationRecordCausesAForeignRecordEvent(t *testing.T) 
 			f.Seq += 1000
 			f.Heartbeat()
 		})
-		heard.waitText(t, ForeignRecord, "names this process")
-		heard.waitText(t, ForeignRecord, "has never joined")
-		heard.waitText(t, ForeignRecord, "cannot be read")
-		assert.Len(t, heard.of(ForeignRecord), 3, "repeats of one kind must still be suppressed")
+		heard.WaitText(t, ForeignRecord, "names this process")
+		heard.WaitText(t, ForeignRecord, "has never joined")
+		heard.WaitText(t, ForeignRecord, "cannot be read")
+		assert.Len(t, heard.Of(ForeignRecord), 3, "repeats of one kind must still be suppressed")
 		_ = m.Close(within(t, time.Millisecond)) // the group would ignore the member's Leave, whose sequence number is below the forged record's
 	})
 }

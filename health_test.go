@@ -27,17 +27,17 @@ func hungConsumer(t *testing.T, take func(*testing.T, *Consumer) *Message) (*Con
 	eventually(t, "all partitions to start", func() bool { return len(c.Stats().Partitions) == 4 })
 	heard := listen(t, c)
 	msg := take(t, c)
-	heard.wait(t, ClaimStalled)
+	heard.Wait(t, ClaimStalled)
 	k := collect(t, b.consumer(b.marshaler("well"), stallOptions, "t"))
 	eventually(t, "the stalled claim to end", func() bool { return c.monitor.Problem(0) != nil })
-	eventually(t, "the other member to handle the message", func() bool { return slices.Contains(k.offsets("t", msg.Partition), msg.Offset) })
+	eventually(t, "the other member to handle the message", func() bool { return slices.Contains(k.Offsets("t", msg.Partition), msg.Offset) })
 	eventually(t, "the hung consumer to have no stalled partition left", func() bool {
 		return !slices.ContainsFunc(c.startedPartitions(), func(p *partition) bool { return p.stalledFor() > 0 })
 	})
 	return c, msg
 }
 
-func fetchOne(t *testing.T, c *Consumer) *Message { return fetchUncommitted(t, c, 1)[0] }
+func fetchOne(t *testing.T, c *Consumer) *Message { return testenv.FetchUncommitted(t, c, 1)[0] }
 
 func fromChannel(_ *testing.T, c *Consumer) *Message { return <-c.ConsumeChannel() }
 
@@ -81,7 +81,7 @@ func TestHealthyCountsWaitingForAMessageAsActivity(t *testing.T) {
 		eventually(t, "the reader to block", func() bool { return c.liveness.Asking.Load() == 1 })
 		c.liveness.NoteHang(new(stalls.Hang)) // another goroutine hangs while the reader waits
 		require.NotErrorIs(t, c.Healthy(), ErrStalled)
-		k.stop()
+		k.Stop()
 		assert.Zero(t, c.liveness.Asking.Load())
 		require.NotErrorIs(t, c.Healthy(), ErrStalled)
 	})
@@ -140,7 +140,7 @@ func TestStalledPartitionStaysWithTheOnlyMember(t *testing.T) {
 			return m.Offset == 3
 		})
 		eventually(t, "the warning", func() bool { return seen.Has("warning", "t/0: offset 3 is still uncommitted") })
-		eventually(t, "the messages after the stuck one", func() bool { return k.count() == 10 })
+		eventually(t, "the messages after the stuck one", func() bool { return k.Count() == 10 })
 		p := c.startedPartitions()[0]
 		assert.GreaterOrEqual(t, p.stalledFor(), stallOptions.StallTimeout)
 		epoch := partitionState(m, "t", 0).Epoch

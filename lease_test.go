@@ -53,7 +53,7 @@ func TestWallClockStepMovesNoPartition(t *testing.T) {
 			p.cluster.clock.WallOffset.Add(int64(step))
 			b.ProduceNumbered("t", 4, n, 10)
 			n += 10
-			eventually(t, "all messages", func() bool { return kp.count()+kq.count() == 4*n && p.leaseValid() })
+			eventually(t, "all messages", func() bool { return kp.Count()+kq.Count() == 4*n && p.leaseValid() })
 			require.NoError(t, beats.Wait(within(t, patience), wrote+3), "the step must not delay heartbeats")
 			count := time.Duration(beats.Hits() - wrote)
 			assert.Greater(t, time.Since(begun)/count, 10*time.Millisecond, "heartbeats must not be written in a busy loop")
@@ -61,8 +61,8 @@ func TestWallClockStepMovesNoPartition(t *testing.T) {
 		for i, k := range p.State().Keys {
 			assert.Equal(t, before[i].Epoch, k.Epoch, "%s/%d", k.Topic, k.Partition)
 		}
-		assert.Empty(t, append(heard.of(MemberEvicted, ClaimLost), other.of(MemberEvicted, ClaimLost)...))
-		b.crash(q)
+		assert.Empty(t, append(heard.Of(MemberEvicted, ClaimLost), other.Of(MemberEvicted, ClaimLost)...))
+		b.Crash(q)
 		began := time.Now()
 		eventually(t, "member p to own all partitions", func() bool { return claimCount(p) == 4 })
 		assert.Less(t, time.Since(began), ttl+2*time.Second)

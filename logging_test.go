@@ -34,20 +34,20 @@ func TestLostClaimIsLoggedOnceWithDetails(t *testing.T) {
 		heard := listen(t, m1)
 		c1 := b.consumer(m1, ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
 		k := collect(t, c1)
-		eventually(t, "all messages to be committed", func() bool { return k.count() == 40 && c1.Lag() == 0 })
+		eventually(t, "all messages to be committed", func() bool { return k.Count() == 40 && c1.Lag() == 0 })
 		require.NoError(t, c1.Flush(within(t, patience)))
 		f := b.Faults().Add(testutil.Fault{Client: "p", Do: testutil.Freeze})
 		m2 := b.marshaler("q")
 		c2 := b.consumer(m2, ConsumerOptions{}, "t")
 		eventually(t, "member q to own all partitions", func() bool { return claimCount(m2) == 4 && len(c2.Stats().Partitions) == 4 })
 		f.Remove()
-		eventually(t, "member p to lose its claims", func() bool { return len(heard.of(ClaimLost)) == 4 })
+		eventually(t, "member p to lose its claims", func() bool { return len(heard.Of(ClaimLost)) == 4 })
 		for p := range int32(4) {
 			name := fmt.Sprintf("claim of t/%d lost: ", p)
 			eventually(t, "the warning", func() bool { return seen.Count("warning", name) == 1 })
 			assert.True(t, seen.WaitFor("warning: marshal: "+name, "its committed offset was 10"), name)
 		}
-		for _, e := range heard.of(ClaimLost) {
+		for _, e := range heard.Of(ClaimLost) {
 			assert.EqualValues(t, 10, e.Offset)
 			assert.Equal(t, "t", e.Topic)
 			assert.ErrorIs(t, e.Err, ErrClaimLost)
@@ -94,7 +94,7 @@ func TestBlockedLoggerDelaysCloseOnlyBriefly(t *testing.T) {
 		require.NoError(t, err)
 		k := collect(t, b.consumer(m, ConsumerOptions{}, "t"))
 		b.ProduceNumbered("t", 4, 0, 10)
-		eventually(t, "messages", func() bool { return k.count() == 40 })
+		eventually(t, "messages", func() bool { return k.Count() == 40 })
 		for range 2 * problems.QueueSize {
 			m.PrintState()
 		}
@@ -170,7 +170,7 @@ func TestSecretsAppearInNoLogErrorOrState(t *testing.T) {
 			events := listen(t, m)
 			c := b.consumer(m, ConsumerOptions{}, "t")
 			k := collect(t, c)
-			eventually(t, "all messages", func() bool { return k.count() == 40 })
+			eventually(t, "all messages", func() bool { return k.Count() == 40 })
 			var accepting atomic.Bool
 			b.Kfake().ControlKey(int16(kmsg.SASLAuthenticate), func(kr kmsg.Request) (kmsg.Response, error, bool) {
 				b.Kfake().KeepControl()
@@ -193,14 +193,14 @@ func TestSecretsAppearInNoLogErrorOrState(t *testing.T) {
 				texts = append(texts, err.Error())
 			}
 			accepting.Store(true)
-			k.stop()
+			k.Stop()
 			cluster := &KafkaCluster{name: m.cluster.name, settings: m.cluster.settings} // copies only the immutable fields; the others cannot be read without locks
 			member := &Marshaler{cluster: cluster}
 			for _, format := range []string{"%v", "%+v", "%#v", "%s"} {
 				for _, of := range []any{cluster, member, &Consumer{m: member}, option, &PartitionError{Err: refused}} {
 					texts = append(texts, fmt.Sprintf(format, of))
 				}
-				texts = append(texts, fmt.Sprintf(format, refused), fmt.Sprintf(format, unreached), fmt.Sprintf(format, events.of()))
+				texts = append(texts, fmt.Sprintf(format, refused), fmt.Sprintf(format, unreached), fmt.Sprintf(format, events.Of()))
 			}
 			logged.mu.Lock()
 			texts = append(texts, logged.b.String())

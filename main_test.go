@@ -3,10 +3,7 @@ package marshal
 import (
 	"context"
 	"fmt"
-	"iter"
-	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -109,56 +106,23 @@ func claimCount(m *Marshaler) int {
 	return n
 }
 
-// collector reads from a consumer in the background, and records and commits each message.
-type collector struct {
-	mu         sync.Mutex
-	seen       map[string][]int64 // offsets by topic/partition, in the order of arrival
-	total      int
-	skipCommit func(*Message) bool // reports whether to leave a message uncommitted
-	cancel     context.CancelFunc
-	wg         sync.WaitGroup
-}
-
-func collect(t testing.TB, c *Consumer) *collector {
+// collect starts a collector that commits every message.
+func collect(t testing.TB, c *Consumer) *testenv.Collector {
 	return collectBut(t, c, func(*Message) bool { return false })
 }
 
-func collectBut(t testing.TB, c *Consumer, skipCommit func(*Message) bool) *collector {
-	ctx, cancel := context.WithCancel(context.Background())
-	k := &collector{seen: map[string][]int64{}, skipCommit: skipCommit, cancel: cancel}
-	k.wg.Go(func() {
+// collectBut starts a collector that commits every message except those for which skipCommit returns true.
+func collectBut(t testing.TB, c *Consumer, skipCommit func(*Message) bool) *testenv.Collector {
+	return testenv.Collect(t, func(ctx context.Context, k *testenv.Collector) {
 		for m, err := range c.Messages(ctx) {
 			if err != nil {
 				assert.ErrorAs(t, err, new(*PartitionError))
 				t.Logf("reading: %v", err)
 				continue
 			}
-			k.mu.Lock()
-			name := fmt.Sprintf("%s/%d", m.Topic, m.Partition)
-			k.seen[name] = append(k.seen[name], m.Offset)
-			k.total++
-			k.mu.Unlock()
-			if !k.skipCommit(m) {
-				_ = m.Commit() // other tests cover lost claims
-			}
+			k.Take(&m.ConsumerMessage, m, !skipCommit(m))
 		}
 	})
-	t.Cleanup(k.stop)
-	return k
-}
-
-func (k *collector) stop() { k.cancel(); k.wg.Wait() }
-
-func (k *collector) count() int {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.total
-}
-
-func (k *collector) offsets(topic string, partition int32) []int64 {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return append([]int64(nil), k.seen[fmt.Sprintf("%s/%d", topic, partition)]...)
 }
 
 // nextClaim waits for the next claim of a consumer.
@@ -185,36 +149,11 @@ func take(t testing.TB, c *Claim, n int) (ms []*Message) {
 	return ms
 }
 
-// crash disconnects a process permanently, as kill -9 would.
-func (b *testEnv) crash(m *Marshaler) {
-	b.Faults().Add(testutil.Fault{Client: m.ClientID(), Do: testutil.Cut})
-	b.t.Cleanup(func() { _ = m.Close(within(b.t, 10*time.Millisecond)) }) // Terminate would wait 10 s for the brokers
-}
+type eventRecorder = testenv.EventRecorder[Event, EventKind]
 
-// eventRecorder records the events of a Marshaler or a Consumer.
-type eventRecorder struct {
-	mu   sync.Mutex
-	all  []Event
-	wg   sync.WaitGroup
-	done chan struct{} // closed when the sequence has ended
-}
-
-func listen(t *testing.T, of interface {
-	Events(context.Context) iter.Seq[Event]
-}) *eventRecorder {
-	ctx, cancel := context.WithCancel(context.Background())
-	h := &eventRecorder{done: make(chan struct{})}
-	events := of.Events(ctx)
-	h.wg.Go(func() {
-		defer close(h.done)
-		for e := range events {
-			h.mu.Lock()
-			h.all = append(h.all, e)
-			h.mu.Unlock()
-		}
-	})
-	t.Cleanup(func() { cancel(); h.wg.Wait() })
-	return h
+// listen records the events of a Marshaler or a Consumer until the test ends.
+func listen(t *testing.T, source testenv.EventSource[Event]) *eventRecorder {
+	return testenv.Listen(t, source, func(e Event) (EventKind, string) { return e.Kind, e.Text })
 }
 
 // listenedConsumer returns a consumer and all its events. The member's writes are held back until
@@ -224,33 +163,6 @@ func (b *testEnv) listenedConsumer(t *testing.T, m *Marshaler, o ConsumerOptions
 	defer b.Faults().Add(testutil.Fault{Client: m.ClientID(), Keys: testutil.Writes, Do: testutil.Freeze}).Remove()
 	c := b.consumer(m, o, topics...)
 	return c, listen(t, c)
-}
-
-func (h *eventRecorder) of(kinds ...EventKind) []Event {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	var es []Event
-	for _, e := range h.all {
-		if len(kinds) == 0 || slices.Contains(kinds, e.Kind) {
-			es = append(es, e)
-		}
-	}
-	return es
-}
-
-// wait waits for an event of the given kind and returns the first.
-func (h *eventRecorder) wait(t *testing.T, kind EventKind) Event {
-	t.Helper()
-	eventually(t, kind.String(), func() bool { return len(h.of(kind)) > 0 })
-	return h.of(kind)[0]
-}
-
-// waitText waits for an event of the given kind whose text contains part.
-func (h *eventRecorder) waitText(t *testing.T, kind EventKind, part string) {
-	t.Helper()
-	eventually(t, part, func() bool {
-		return slices.ContainsFunc(h.of(kind), func(e Event) bool { return strings.Contains(e.Text, part) })
-	})
 }
 
 // problems replays the coordination topics as `marshal verify` does and returns the violations.
@@ -293,18 +205,6 @@ func (r *dispatcher) offering() int64 {
 		return m.Offset
 	}
 	return -1
-}
-
-// fetchUncommitted fetches n messages and does not commit them.
-func fetchUncommitted(t *testing.T, c *Consumer, n int) []*Message {
-	t.Helper()
-	held := make([]*Message, n)
-	for i := range held {
-		var err error
-		held[i], err = c.FetchMessage(within(t, patience))
-		require.NoError(t, err)
-	}
-	return held
 }
 
 // partitionState returns the state of a partition in m's world state.

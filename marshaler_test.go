@@ -43,7 +43,7 @@ func TestLossOfOnePartitionIsReportedAndTheOtherContinues(t *testing.T) {
 			{Key: k, Epoch: partitionState(m, "t", 1).Epoch, Partitions: []int32{1}, Next: []int64{7}},
 		}}}
 		b.forgeNext(m, func(x *testenv.FakeMember) { x.Write(release) })
-		e := heard.wait(t, ClaimLost)
+		e := heard.Wait(t, ClaimLost)
 		eventually(t, "the end of the claim, which follows its event", func() bool { return claims[1].Context().Err() != nil })
 		assert.Equal(t, []any{"t", int32(1), lost[0].Token()}, []any{e.Topic, e.Partition, e.Token})
 		for _, msg := range lost {
@@ -65,7 +65,7 @@ func TestLossOfOnePartitionIsReportedAndTheOtherContinues(t *testing.T) {
 		require.NoError(t, mine[1].Commit(), "the other partition must continue")
 		take(t, claims[0], 7)
 		require.NoError(t, claims[0].Context().Err())
-		assert.Len(t, heard.of(ClaimLost), 1)
+		assert.Len(t, heard.Of(ClaimLost), 1)
 		assert.Equal(t, claims[0].Token(), partitionState(m, "t", 0).Token)
 	})
 }
@@ -84,7 +84,7 @@ func TestFastReclaimAfterACrashDoesNotWaitForTheOldLease(t *testing.T) {
 		began := time.Now()
 		m2 := b.marshaler("a", WithLease(10*time.Second, 0))
 		k2 := collect(t, b.consumer(m2, ConsumerOptions{FastReclaim: true}, "t"))
-		eventually(t, "all messages", func() bool { return k2.count() >= 40 })
+		eventually(t, "all messages", func() bool { return k2.Count() >= 40 })
 		assert.Less(t, time.Since(began), 8*time.Second, "FastReclaim must not wait for the old lease")
 	})
 }
@@ -123,13 +123,13 @@ func TestAcknowledgementDoesNotReachTheNextInstance(t *testing.T) {
 			time.Sleep(100 * time.Millisecond)
 			require.False(t, m.leaseValid())
 		}
-		require.Zero(t, k.count())
-		for _, e := range events.of(Trouble) {
+		require.Zero(t, k.Count())
+		for _, e := range events.Of(Trouble) {
 			assert.NotContains(t, e.Text, "not read back")
 		}
 		lost.Remove()
 		time.Sleep(40 * time.Second)
-		assert.Equal(t, 4, k.count())
+		assert.Equal(t, 4, k.Count())
 	})
 }
 

@@ -53,7 +53,7 @@ func TestMemoryIsBoundedWithManyUnreadPartitions(t *testing.T) {
 	assert.LessOrEqual(t, bytes, limit+3*batch, "the limit may be exceeded by one batch for each of the two connections, and one more")
 	assert.LessOrEqual(t, grown, int64(limit+3*batch+otherHeap))
 	k := collect(t, c)
-	waitFor(t, "all messages, once the application reads", func() bool { return k.count() == 2000*partitions })
+	waitFor(t, "all messages, once the application reads", func() bool { return k.Count() == 2000*partitions })
 }
 
 func TestStalledPartitionsWithFullBuffersDoNotStarveOthers(t *testing.T) {
@@ -76,7 +76,7 @@ func TestStalledPartitionsWithFullBuffersDoNotStarveOthers(t *testing.T) {
 			}
 			return m.Partition < 12
 		})
-		waitFor(t, "the messages of the other partitions", func() bool { return k.count() >= 12*600+4*2000 })
+		waitFor(t, "the messages of the other partitions", func() bool { return k.Count() >= 12*600+4*2000 })
 		bytes, _ := buffered(c)
 		assert.LessOrEqual(t, bytes, limit+3*530*1020)
 		mu.Lock()
@@ -84,9 +84,9 @@ func TestStalledPartitionsWithFullBuffersDoNotStarveOthers(t *testing.T) {
 			require.NoError(t, m.Commit())
 		}
 		mu.Unlock()
-		waitFor(t, "the stalled partitions to resume", func() bool { return k.count() >= 12*1200+4*2000 })
+		waitFor(t, "the stalled partitions to resume", func() bool { return k.Count() >= 12*1200+4*2000 })
 		for p := range int32(16) {
-			got := k.offsets("t", p)
+			got := k.Offsets("t", p)
 			assert.Equal(t, upTo(int64(len(got))), got, "messages must be in order, without gaps")
 		}
 	})

@@ -162,7 +162,7 @@ func TestPendingSeekCompletesAfterTheMemberRejoins(t *testing.T) {
 		m := b.marshaler("a", shortLease)
 		c := b.consumer(m, ConsumerOptions{}, "t")
 		k := collect(t, c)
-		eventually(t, "all messages to be committed", func() bool { return k.count() == 10 && c.Lag() == 0 })
+		eventually(t, "all messages to be committed", func() bool { return k.Count() == 10 && c.Lag() == 0 })
 		m.group.mu.Lock()
 		m.end("forced by the test")
 		m.group.mu.Unlock()
@@ -179,7 +179,7 @@ func TestPendingSeekCompletesAfterTheMemberRejoins(t *testing.T) {
 		m.rejoin()
 		m.group.mu.Unlock()
 		require.NoError(t, <-done)
-		eventually(t, "redelivery from offset 6", func() bool { return k.count() >= 14 })
+		eventually(t, "redelivery from offset 6", func() bool { return k.Count() >= 14 })
 	})
 }
 
@@ -198,7 +198,7 @@ func TestKafkaOffsetIsCorrectedAfterALateCommitOfTheOldOwner(t *testing.T) {
 		m2 := b.marshaler("b")
 		k := collect(t, b.consumer(m2, ConsumerOptions{CommitInterval: 500 * time.Millisecond}, "t"))
 		m1.Terminate()
-		eventually(t, "the new owner to read the remaining messages", func() bool { return k.count() == 9 })
+		eventually(t, "the new owner to read the remaining messages", func() bool { return k.Count() == 9 })
 		b.WaitCommitted("t", 0, 10)
 		late := []kafka.Committed{{Topic: "t", Offset: 1, Metadata: m1.offsetStore().Metadata(topicIDOf(m2), msg.Token())}}
 		require.NoError(t, b.Client().CommitOffsets(ctx, testGroup, late))
@@ -246,8 +246,8 @@ func TestSeeksSupersededBeforeTheyAreWrittenSucceed(t *testing.T) {
 		}
 		assert.EqualValues(t, 30, m.State().Keys[0].Next, "the last Seek must win")
 		k := collect(t, c)
-		eventually(t, "the messages from offset 30 on", func() bool { return k.count() == 70 })
-		assert.EqualValues(t, 30, k.offsets("t", 0)[0])
+		eventually(t, "the messages from offset 30 on", func() bool { return k.Count() == 70 })
+		assert.EqualValues(t, 30, k.Offsets("t", 0)[0])
 	})
 }
 
@@ -284,7 +284,7 @@ func TestCommittedOffsetsMayBeCollectedConcurrently(t *testing.T) {
 		b.ProduceNumbered("t", 4, 0, 10)
 		c := b.consumer(b.marshaler("a"), quickCommits, "t")
 		eventually(t, "all partitions to start", func() bool { return len(c.Stats().Partitions) == 4 })
-		fetchUncommitted(t, c, 12)
+		testenv.FetchUncommitted(t, c, 12)
 		var both sync.WaitGroup
 		for range 2 {
 			both.Go(func() {

@@ -49,7 +49,7 @@ func TestAPausedPartitionIsNotFetched(t *testing.T) {
 		k := collect(t, c)
 		c.Pause("t")
 		b.ProduceNumbered("u", 4, 0, 10)
-		eventually(t, "the other topic", func() bool { return k.count() == 40 })
+		eventually(t, "the other topic", func() bool { return k.Count() == 40 })
 		fetched := func() (n int64) {
 			for _, cl := range c.running() {
 				for _, p := range cl.partitions() {
@@ -64,16 +64,16 @@ func TestAPausedPartitionIsNotFetched(t *testing.T) {
 		b.ProduceNumbered("t", 4, 0, 10) // a fetch that was in flight when the topic was paused may still return these
 		for n := 10; n < 50; n += 10 {
 			b.ProduceNumbered("u", 4, n, 10)
-			eventually(t, "the other topic", func() bool { return k.count() == 4*(n+10) })
+			eventually(t, "the other topic", func() bool { return k.Count() == 4*(n+10) })
 		}
 		b.ProduceNumbered("t", 4, 10, 10)
 		for n := 50; n < 90; n += 10 {
 			b.ProduceNumbered("u", 4, n, 10)
-			eventually(t, "the other topic", func() bool { return k.count() == 4*(n+10) })
+			eventually(t, "the other topic", func() bool { return k.Count() == 4*(n+10) })
 		}
 		assert.LessOrEqual(t, fetched(), int64(40))
 		c.Resume("t")
-		eventually(t, "all messages", func() bool { return k.count() == 360+80 })
+		eventually(t, "all messages", func() bool { return k.Count() == 360+80 })
 	})
 }
 

@@ -74,11 +74,11 @@ func TestGroupsAreIsolatedFromEachOther(t *testing.T) {
 		groups := []string{"g1", "g", "g2", "g10", shardMate("g1")}
 		require.Equal(t, lease.ShardOf(groups[0]), lease.ShardOf(groups[4]))
 		var ms [][2]*Marshaler
-		var ks [][2]*collector
+		var ks [][2]*testenv.Collector
 		var cs [][2]*Consumer
 		for _, g := range groups {
 			var m [2]*Marshaler
-			var k [2]*collector
+			var k [2]*testenv.Collector
 			var c [2]*Consumer
 			for i, client := range []string{"same", "other"} {
 				ttl := longLease
@@ -94,7 +94,7 @@ func TestGroupsAreIsolatedFromEachOther(t *testing.T) {
 			}
 			ms, ks, cs = append(ms, m), append(ks, k), append(cs, c)
 		}
-		count := func(i int) int { return ks[i][0].count() + ks[i][1].count() }
+		count := func(i int) int { return ks[i][0].Count() + ks[i][1].Count() }
 		for i := range groups {
 			waitForBalance(t, 4, ms[i][:]...)
 			eventually(t, "each group to read all messages", func() bool { return count(i) >= 100 })
@@ -169,8 +169,8 @@ func TestBadCoordinationRecordIsReportedOnceAndCounted(t *testing.T) {
 			require.Zero(t, m.State().Foreign)
 			b.AppendRecords(c.value, c.value, c.value)
 			eventually(t, "all three records to be counted", func() bool { return m.State().Foreign == 3 && other.State().Foreign == 3 })
-			e := heard.wait(t, ForeignRecord)
-			heardToo.wait(t, ForeignRecord)
+			e := heard.Wait(t, ForeignRecord)
+			heardToo.Wait(t, ForeignRecord)
 			assert.Equal(t, testGroup, e.Group)
 			assert.Positive(t, e.Offset)
 			for _, part := range []string{fmt.Sprintf("%s/%d offset %d (%d bytes)", MarshalTopic, lease.ShardOf(testGroup), e.Offset, len(c.value)), c.says} {
@@ -178,7 +178,7 @@ func TestBadCoordinationRecordIsReportedOnceAndCounted(t *testing.T) {
 			}
 			eventually(t, "the warning", func() bool { return seen.Has("warning", e.Text) })
 			assert.Equal(t, 1, seen.Count("warning", "another program writes"))
-			assert.Len(t, heard.of(ForeignRecord), 1)
+			assert.Len(t, heard.Of(ForeignRecord), 1)
 			assert.Contains(t, m.State().String(), "3 foreign records")
 
 			m.group.mu.Lock()
@@ -229,7 +229,7 @@ func (x *hostileEnv) forgeAhead(write func(*testenv.FakeMember)) {
 		f.Seq += 1000
 		write(f)
 	})
-	eventually(x.t, "the eviction", func() bool { return len(x.events.of(MemberEvicted)) > 0 })
+	eventually(x.t, "the eviction", func() bool { return len(x.events.Of(MemberEvicted)) > 0 })
 }
 
 // partitionOfA returns a partition that member a owns.
@@ -305,11 +305,11 @@ func TestHostileValuesFromAMemberDoNotAffectOthers(t *testing.T) {
 		assert.NotContains(t, s.String(), "\x1b")
 		x.ProduceNumbered("t", 4, x.filled, 10)
 		x.filled += 10
-		eventually(t, "all messages", func() bool { return x.a.count()+x.b.count() == 4*x.filled })
+		eventually(t, "all messages", func() bool { return x.a.Count()+x.b.Count() == 4*x.filled })
 		for p := range int32(4) {
-			assert.Equal(t, upTo(int64(x.filled)), slices.Concat(x.a.offsets("t", p), x.b.offsets("t", p)))
+			assert.Equal(t, upTo(int64(x.filled)), slices.Concat(x.a.Offsets("t", p), x.b.Offsets("t", p)))
 		}
-		for _, e := range x.events.of(ClaimLost, HandOutSuspended, MemberEvicted) {
+		for _, e := range x.events.Of(ClaimLost, HandOutSuspended, MemberEvicted) {
 			assert.True(t, e.Kind == MemberEvicted && e.Client == "eve", "only eve, who does not renew, may be evicted: %v", e)
 		}
 		found := strings.Join(x.findings(), "\n")
@@ -351,10 +351,10 @@ func TestDuplicatedCoordinationRecordsChangeNothing(t *testing.T) {
 		assert.Contains(t, strings.Join(x.findings(), "\n"), "has never joined")
 		x.work()
 		for p := range int32(4) {
-			assert.Equal(t, upTo(int64(x.filled)), slices.Concat(x.a.offsets("t", p), x.b.offsets("t", p)))
+			assert.Equal(t, upTo(int64(x.filled)), slices.Concat(x.a.Offsets("t", p), x.b.Offsets("t", p)))
 		}
-		assert.Empty(t, x.events.of(ClaimLost, HandOutSuspended, MemberEvicted))
-		assert.LessOrEqual(t, len(x.events.of(HistoryDiffers)), 2, "a hash of another history must cause at most one reread in ten seconds")
+		assert.Empty(t, x.events.Of(ClaimLost, HandOutSuspended, MemberEvicted))
+		assert.LessOrEqual(t, len(x.events.Of(HistoryDiffers)), 2, "a hash of another history must cause at most one reread in ten seconds")
 	})
 }
 
@@ -409,7 +409,7 @@ func TestHostileRecordsForgedForAMemberAreReportedAndLoseNothing(t *testing.T) {
 		}, MemberEvicted, "ended by a record in this member's name that it did not write", ""},
 		"an eviction": {(*hostileEnv).evict, MemberEvicted, "evicted by eve", ""},
 		"a history reset": {func(x *hostileEnv) {
-			for begin := time.Now(); time.Since(begin) < patience && len(x.events.of(HistoryDiffers)) == 0; clock.Sleep(context.Background(), 20*time.Millisecond) {
+			for begin := time.Now(); time.Since(begin) < patience && len(x.events.Of(HistoryDiffers)) == 0; clock.Sleep(context.Background(), 20*time.Millisecond) {
 				_, end, err := x.Offsets(MarshalTopic, lease.ShardOf(testGroup)) // the Base counts only if it is the very next record
 				require.NoError(x.t, err)
 				x.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindBase, Base: lease.Base{Seen: end - 1, TokenBase: 1}}))
@@ -423,12 +423,12 @@ func TestHostileRecordsForgedForAMemberAreReportedAndLoseNothing(t *testing.T) {
 			x := newHostileEnv(t, shortLease)
 			c.do(x)
 			eventually(t, c.says, func() bool {
-				return slices.ContainsFunc(x.events.of(c.kind), func(e Event) bool { return strings.Contains(e.Text, c.says) })
+				return slices.ContainsFunc(x.events.Of(c.kind), func(e Event) bool { return strings.Contains(e.Text, c.says) })
 			})
 			eventually(t, "a and b to own two partitions each, and eve to be gone", func() bool { return x.ownedBy("a") == 2 && x.ownedBy("b") == 2 && x.ownedBy("eve") < 0 })
 			x.work()
 			for p := range int32(4) {
-				got := slices.Concat(x.a.offsets("t", p), x.b.offsets("t", p))
+				got := slices.Concat(x.a.Offsets("t", p), x.b.Offsets("t", p))
 				slices.Sort(got)
 				assert.Equal(t, upTo(int64(x.filled)), slices.Compact(got), "t/%d", p)
 			}
@@ -479,12 +479,12 @@ func TestHostileSnapshotsAreReportedOnceAndChangeNothing(t *testing.T) {
 		x.work()
 		eventually(t, "the error to be logged", func() bool { return x.log.Has("error", "differs from this process's world state") })
 		assert.Equal(t, 1, x.log.Count("error", "differs from this process's world state"))
-		x.events.wait(t, HistoryDiffers)
-		assert.Len(t, x.events.of(HistoryDiffers), 1)
+		x.events.Wait(t, HistoryDiffers)
+		assert.Len(t, x.events.Of(HistoryDiffers), 1)
 		found := x.findings()
 		assert.GreaterOrEqual(t, len(found), 20)
 		assert.Contains(t, found[0], "disagreement")
-		assert.Empty(t, x.events.of(ClaimLost, HandOutSuspended))
+		assert.Empty(t, x.events.Of(ClaimLost, HandOutSuspended))
 	})
 }
 
@@ -524,11 +524,11 @@ func TestHostileOffsetChangesSkipMessagesButAreReported(t *testing.T) {
 		eve := x.NewFakeMember(9)
 		eve.Join("eve")
 		eve.Write(lease.Record{Kind: lease.KindDirective, Directive: lease.Directive{Kind: lease.Seek, Key: k.key(), Next: k.Next + 8, Epoch: lease.NoEpoch}})
-		e := x.events.wait(t, OffsetChanged)
+		e := x.events.Wait(t, OffsetChanged)
 		assert.Equal(t, fmt.Sprintf("the offset of t/%d was set to 18 by eve (09090900)", k.Partition), e.Text)
 		x.ca.Resume("t", k.Partition)
-		eventually(t, "the messages after the new offset", func() bool { return len(x.a.offsets("t", k.Partition)) == 12 })
-		assert.Equal(t, append(upTo(10), 18, 19), x.a.offsets("t", k.Partition))
+		eventually(t, "the messages after the new offset", func() bool { return len(x.a.Offsets("t", k.Partition)) == 12 })
+		assert.Equal(t, append(upTo(10), 18, 19), x.a.Offsets("t", k.Partition))
 	})
 	simulateSubtest(t, "a heartbeat in the owner's name", func(t *testing.T) {
 		x := newHostileEnv(t, shortLease)
@@ -537,11 +537,11 @@ func TestHostileOffsetChangesSkipMessagesButAreReported(t *testing.T) {
 		x.ca.Pause("t", k.Partition)
 		x.ProduceNumbered("t", 4, x.filled, 10)
 		x.forgeAhead(func(f *testenv.FakeMember) { f.HeartbeatAt(k.key(), k.Epoch, k.Next+8) })
-		e := x.events.wait(t, ForeignRecord)
+		e := x.events.Wait(t, ForeignRecord)
 		assert.Contains(t, e.Text, "names this process (a) as its author but was written elsewhere; applied anyway")
 		x.m.Terminate()
-		eventually(t, "the next owner to read from the new offset", func() bool { return len(x.b.offsets("t", k.Partition)) == 2 })
-		assert.Equal(t, []int64{18, 19}, x.b.offsets("t", k.Partition))
+		eventually(t, "the next owner to read from the new offset", func() bool { return len(x.b.Offsets("t", k.Partition)) == 2 })
+		assert.Equal(t, []int64{18, 19}, x.b.Offsets("t", k.Partition))
 		x.ForeignReason = ""
 	})
 }
@@ -555,7 +555,7 @@ func TestRecordOfAnUnknownVersionStopsAGroupUntilItIsDeleted(t *testing.T) {
 		value := wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Instance: eve.ID, Seq: 2, Heartbeat: lease.Heartbeat{P: -1}})
 		value[1] = lease.WireVersion + 1
 		x.AppendRecords(value)
-		x.events.wait(t, UpgradeNeeded)
+		x.events.Wait(t, UpgradeNeeded)
 		eventually(t, "both members to be unhealthy", func() bool { return x.m.Healthy() != nil && x.other.Healthy() != nil })
 		assert.ErrorIs(t, x.m.Healthy(), ErrUpgradeNeeded)
 		_, err := x.m.cluster.NewMarshaler("newcomer", testGroup)
@@ -579,7 +579,7 @@ type hostileEnv struct {
 	events   *eventRecorder
 	log      *testenv.Logs
 	ca       *Consumer // the consumer of m
-	a, b     *collector
+	a, b     *testenv.Collector
 	filled   int
 }
 
@@ -692,9 +692,9 @@ func TestFastReclaimAfterACrashAdoptsExternallySetOffsets(t *testing.T) {
 			m := b.marshaler("a", shortLease)
 			c := b.consumer(m, o, "t")
 			k := collect(t, c)
-			eventually(t, "all messages", func() bool { return k.count() == 30 && c.Lag() == 0 })
+			eventually(t, "all messages", func() bool { return k.Count() == 30 && c.Lag() == 0 })
 			require.NoError(t, c.Flush(within(t, patience)))
-			b.crash(m)
+			b.Crash(m)
 			m.cancel() // as if the process were gone
 			b.Faults().Clear()
 
@@ -702,9 +702,9 @@ func TestFastReclaimAfterACrashAdoptsExternallySetOffsets(t *testing.T) {
 			set := []kafka.Committed{{Topic: "t", Offset: 2}, {Topic: "t", Partition: 1, Offset: 3}, {Topic: "t", Partition: 2, Offset: 1}}
 			require.NoError(t, b.Client().CommitOffsets(within(t, patience), testGroup, set))
 			again := collect(t, b.consumer(next, o, "t"))
-			eventually(t, "the rewound messages", func() bool { return again.count() == 24 })
+			eventually(t, "the rewound messages", func() bool { return again.Count() == 24 })
 			for p, from := range []int64{2, 3, 1} {
-				assert.Equal(t, upTo(10)[from:], again.offsets("t", int32(p)), "each message must be delivered once (whole topic: %t)", whole)
+				assert.Equal(t, upTo(10)[from:], again.Offsets("t", int32(p)), "each message must be delivered once (whole topic: %t)", whole)
 			}
 			next.Terminate()
 		}
@@ -719,15 +719,15 @@ func TestHistoryHashMismatchAfterRetentionEndsNoClaim(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
 		_, own := b.listenedConsumer(t, m, ConsumerOptions{}, "t")
-		eventually(t, "claims", func() bool { return len(own.of(ClaimStarted)) == 4 })
+		eventually(t, "claims", func() bool { return len(own.Of(ClaimStarted)) == 4 })
 		last := m.State().Offset
 		require.NoError(t, b.DeleteRecords(MarshalTopic, lease.ShardOf(testGroup), last))
 		b.AppendRecords(wire.AppendRecord(nil, &lease.Record{Kind: lease.KindHeartbeat, Version: lease.WireVersion, Instance: lease.InstanceID{9}, Seq: 2,
 			Heartbeat: lease.Heartbeat{P: last, Hash: 1}}))
 		eventually(t, "the history to be reread", func() bool {
-			return slices.ContainsFunc(own.of(HistoryDiffers), func(e Event) bool { return strings.Contains(e.Text, "history is unchanged") })
+			return slices.ContainsFunc(own.Of(HistoryDiffers), func(e Event) bool { return strings.Contains(e.Text, "history is unchanged") })
 		})
-		assert.Empty(t, own.of(ClaimLost))
+		assert.Empty(t, own.Of(ClaimLost))
 		eventually(t, "the history to be confirmed", func() bool {
 			m.group.mu.Lock()
 			defer m.group.mu.Unlock()
@@ -743,7 +743,7 @@ func TestHistoryHashMismatchIsUnresolvedUntilARereadSucceeds(t *testing.T) {
 		b.SkipAudit = "a heartbeat reports a different history hash"
 		m := b.marshaler("a", WithLease(10*time.Second, 0))
 		_, own := b.listenedConsumer(t, m, ConsumerOptions{}, "t")
-		eventually(t, "claims", func() bool { return len(own.of(ClaimStarted)) == 4 })
+		eventually(t, "claims", func() bool { return len(own.Of(ClaimStarted)) == 4 })
 		_, next, err := b.Offsets(MarshalTopic, lease.ShardOf(testGroup))
 		require.NoError(t, err)
 		refused := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.ListOffsets}, Do: testutil.Cut})
@@ -757,14 +757,14 @@ func TestHistoryHashMismatchIsUnresolvedUntilARereadSucceeds(t *testing.T) {
 		// The consumer sends ListOffsets requests too, so the number of requests that the fault has hit
 		// does not show whether the reread has started.
 		eventually(t, "a reread that keeps failing", func() bool {
-			return slices.ContainsFunc(own.of(Trouble), func(e Event) bool {
+			return slices.ContainsFunc(own.Of(Trouble), func(e Event) bool {
 				return strings.Contains(e.Text, "cannot read the group's history again")
 			})
 		})
 		assert.True(t, doubted())
 		refused.Remove()
 		eventually(t, "the reread to succeed", func() bool { return !doubted() })
-		assert.Empty(t, own.of(ClaimLost))
+		assert.Empty(t, own.Of(ClaimLost))
 	})
 }
 
@@ -828,7 +828,7 @@ func TestHeartbeatsOfALargeGroupAreFetchedInBatches(t *testing.T) {
 		})
 		waitFor(t, "both processes to fetch in batches", func() bool { return batched.Load() > 20 })
 		before := immediate.Load()
-		for _, m := range fetchUncommitted(t, c, 3) {
+		for _, m := range testenv.FetchUncommitted(t, c, 3) {
 			require.NoError(t, c.CommitMessages(within(t, patience), m))
 		}
 		require.Greater(t, immediate.Load(), before, "a commit that waits for a heartbeat must fetch immediately")

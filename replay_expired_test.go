@@ -229,7 +229,7 @@ func TestDeadLetterTopicThatOnlyAnOperatorCanRepairHoldsUpNothing(t *testing.T) 
 			}
 			assert.WithinRange(t, time.Now(), began, began.Add(time.Second))
 			assert.Equal(t, map[extension.ReplayOutcome]int{extension.ReplayGone: expired, extension.ReplayHandled: n - expired}, outcomes)
-			heard.waitText(t, Trouble, c.log)
+			heard.WaitText(t, Trouble, c.log)
 			wg.Wait()
 			assert.NoError(t, m.Healthy())
 		})

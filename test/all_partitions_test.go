@@ -28,9 +28,9 @@ func TestAllPartitionsPausesAndResumesTheWholeTopic(t *testing.T) {
 			c.Pause("t", tt.pause...)
 			b.ProduceNumbered("t", 4, round, 1)
 			time.Sleep(5 * time.Second)
-			require.Equal(t, 4*round, got.count(), "after a pause of %v", tt.pause)
+			require.Equal(t, 4*round, got.Count(), "after a pause of %v", tt.pause)
 			c.Resume("t", tt.resume...)
-			eventually(t, "a message from each partition", func() bool { return got.count() == 4*(round+1) })
+			eventually(t, "a message from each partition", func() bool { return got.Count() == 4*(round+1) })
 		}
 	})
 }
@@ -64,7 +64,7 @@ func TestAllPartitionsIsRefusedWhereOnePartitionIsNeeded(t *testing.T) {
 		b.ProduceNumbered("t", 4, 0, 1)
 		m, admin, ctx := b.marshaler("a"), b.admin(), within(t, patience)
 		c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
-		fetchUncommitted(t, c, 4)
+		testenv.FetchUncommitted(t, c, 4)
 		_, ok := c.Position("t", all)
 		assert.False(t, ok)
 		assert.Error(t, c.Seek(ctx, "t", all, 0))

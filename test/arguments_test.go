@@ -156,7 +156,7 @@ func TestInvalidPartitionNumbersAreRejected(t *testing.T) {
 		require.Len(t, after.Keys, len(before.Keys))
 		b.ProduceNumbered("t", 4, 0, 3)
 		k := collect(t, c)
-		eventually(t, "all messages, despite the invalid calls", func() bool { return k.count() == 12 })
+		eventually(t, "all messages, despite the invalid calls", func() bool { return k.Count() == 12 })
 	})
 }
 

@@ -35,7 +35,7 @@ func TestBalancedMembersTakeOverPartitionsOfDeadMember(t *testing.T) {
 			b := newEnv(t)
 			require.NoError(t, b.CreateTopic("t", 6, nil))
 			var ms []*marshal.Marshaler
-			var ks []*collector
+			var ks []*testenv.Collector
 			for _, client := range []string{"a", "b", "c"} {
 				m := b.marshaler(client)
 				ms = append(ms, m)
@@ -43,13 +43,13 @@ func TestBalancedMembersTakeOverPartitionsOfDeadMember(t *testing.T) {
 			}
 			waitForBalance(t, 6, ms...)
 			began := time.Now()
-			b.crash(ms[2])
+			b.Crash(ms[2])
 			b.ProduceNumbered("t", 6, 0, 10)
 			eventually(t, "the survivors to claim as many partitions as they may", func() bool {
 				return memberCount(ms[0]) == 2 && memberCount(ms[1]) == 2 && claimCount(ms[0])+claimCount(ms[1]) == 6-c.left
 			})
 			assert.Less(t, time.Since(began), testTTL+timeSlack)
-			eventually(t, "the messages of the claimed partitions", func() bool { return ks[0].count()+ks[1].count() >= 10*(6-c.left) })
+			eventually(t, "the messages of the claimed partitions", func() bool { return ks[0].Count()+ks[1].Count() >= 10*(6-c.left) })
 			if c.left > 0 {
 				n := 0
 				for _, k := range ms[0].State().Keys {
@@ -69,7 +69,7 @@ func TestBalancedMembersTakeOverPartitionsOfDeadMember(t *testing.T) {
 		b := newEnv(t)
 		require.NoError(t, b.CreateTopic("t", 6, nil))
 		var ms []*marshal.Marshaler
-		var ks []*collector
+		var ks []*testenv.Collector
 		for _, client := range []string{"a", "b", "c"} {
 			m := b.marshaler(client)
 			ms = append(ms, m)
@@ -84,7 +84,7 @@ func TestBalancedMembersTakeOverPartitionsOfDeadMember(t *testing.T) {
 		b.ProduceNumbered("t", 6, 0, 10)
 		began := time.Now()
 		out.Remove()
-		eventually(t, "all messages", func() bool { return ks[0].count()+ks[1].count()+ks[2].count() >= 60 })
+		eventually(t, "all messages", func() bool { return ks[0].Count()+ks[1].Count()+ks[2].Count() >= 60 })
 		assert.Less(t, time.Since(began), 3*testTTL/2+timeSlack)
 		waitForBalance(t, 6, ms...)
 	})
@@ -297,7 +297,7 @@ func TestStrictOrderingResumesAfterRepeatedClaimLoss(t *testing.T) {
 				eventually(t, "the message's claim to be lost", func() bool { return msg.Context().Err() != nil })
 			}
 			out.Remove()
-			eventually(t, "a ClaimLost event for each partition", func() bool { return len(lost.of(marshal.ClaimLost)) >= 3 })
+			eventually(t, "a ClaimLost event for each partition", func() bool { return len(lost.Of(marshal.ClaimLost)) >= 3 })
 			again := take()
 			for p, msg := range held {
 				assert.ErrorIs(t, msg.Commit(), marshal.ErrClaimLost, "round %d", round)
@@ -335,7 +335,7 @@ func TestMissingCoordinatorDoesNotStopGroupWithCommittedOffsets(t *testing.T) {
 			m := b.marshaler("a", quickBeats, marshal.WithLogger(log))
 			c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}, "t")
 			k := collect(t, c)
-			eventually(t, "all messages, and offsets in Kafka", func() bool { return k.count() == 40 && b.CommittedSum("t", 4) == 40 })
+			eventually(t, "all messages, and offsets in Kafka", func() bool { return k.Count() == 40 && b.CommittedSum("t", 4) == 40 })
 			keys := []kmsg.Key{kmsg.FindCoordinator, kmsg.OffsetCommit, kmsg.OffsetFetch} // Requests to an already known coordinator fail too.
 			h := b.Fault(
 				kfake.Fault{Keys: keys[:1], Err: fault, Count: -1}, kfake.Fault{Keys: keys[1:], Group: testGroup, Err: kerr.NotCoordinator, Count: -1})
@@ -380,12 +380,12 @@ func TestMissingCoordinatorDoesNotStopGroupWithCommittedOffsets(t *testing.T) {
 			wg.Wait()
 			eventually(t, "the group without offsets to log what it waits for", func() bool { return seen.Has("warning", "cannot start all partitions yet: committed offsets") })
 			assert.NotEmpty(t, partitionState(fresh, "t", 0).Pending)
-			assert.Zero(t, f.count())
+			assert.Zero(t, f.Count())
 			h.Remove()
 			eventually(t, "commits to Kafka to resume", func() bool { return b.CommittedSum("t", 4) == 60 })
 			eventually(t, "the fresh group to start its partitions", func() bool { return len(first.Stats().Partitions) == 4 })
 			b.ProduceNumbered("t", 4, 15, 1)
-			eventually(t, "the fresh group's messages", func() bool { return f.count() == 16*4 })
+			eventually(t, "the fresh group's messages", func() bool { return f.Count() == 16*4 })
 		})
 	}
 }

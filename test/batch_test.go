@@ -272,7 +272,7 @@ func TestCrashDuringABatchRepeatsOnlyThatBatch(t *testing.T) {
 		unfinished := awaitValue(t, hung, "the batch with offset 15")
 		w.awaitHandled(20)
 		require.NoError(t, w.Flush(within(t, patience)))
-		b.crash(w.m)
+		b.Crash(w.m)
 		defer b.Faults().Clear()
 
 		next := b.batchWorker("b", testTTL, marshal.BatchOptions{Wait: time.Millisecond}, marshal.RunOptions{}, rows.write)

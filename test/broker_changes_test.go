@@ -144,14 +144,14 @@ func TestRunningMembersReadNewPartitionsFromTheFirstRecord(t *testing.T) {
 			if s.after != nil {
 				s.after(b, c1, c2)
 			}
-			eventually(t, "all messages of the new partitions", func() bool { return k1.count()+k2.count() >= 400 })
+			eventually(t, "all messages of the new partitions", func() bool { return k1.Count()+k2.Count() >= 400 })
 			assert.Less(t, time.Since(began), testWatchInterval+testTTL, "new partitions must be read within one WatchInterval and one lease")
 			for p := int32(2); p < 6; p++ {
-				assert.Subset(t, append(k1.offsets("t", p), k2.offsets("t", p)...), upTo(100), "t/%d must be read from its first record", p)
+				assert.Subset(t, append(k1.Offsets("t", p), k2.Offsets("t", p)...), upTo(100), "t/%d must be read from its first record", p)
 			}
 			if s.o.ClaimEntireTopic {
 				assert.Equal(t, before, epochs(m1), "the topic must not be released")
-				assert.Equal(t, 400, k1.count()+k2.count())
+				assert.Equal(t, 400, k1.Count()+k2.Count())
 			}
 		})
 	}
@@ -169,15 +169,15 @@ func TestLeaderlessPartitionBlocksNoOtherPartition(t *testing.T) {
 			m := b.marshaler("a", marshal.WithLogger(log))
 			c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: whole}, "t")
 			k := collect(t, c)
-			eventually(t, "the other partitions' messages", func() bool { return k.count() == 30 })
+			eventually(t, "the other partitions' messages", func() bool { return k.Count() == 30 })
 			eventually(t, "a warning that names the leaderless partition", func() bool { return seen.Has("warning", "t/2") })
-			assert.Empty(t, k.offsets("t", 2))
+			assert.Empty(t, k.Offsets("t", 2))
 			assert.Error(t, c.Healthy())
 			b.ProduceNumbered("t", 2, 10, 5)
-			eventually(t, "more messages from the other partitions", func() bool { return k.count() == 40 })
+			eventually(t, "more messages from the other partitions", func() bool { return k.Count() == 40 })
 			h.Remove()
-			eventually(t, "all messages", func() bool { return k.count() == 50 })
-			assert.Equal(t, upTo(10), k.offsets("t", 2))
+			eventually(t, "all messages", func() bool { return k.Count() == 50 })
+			assert.Equal(t, upTo(10), k.Offsets("t", 2))
 			healthy(t, c)
 		})
 	}
@@ -204,16 +204,16 @@ func TestLeaderlessShardStopsOnlyItsOwnGroups(t *testing.T) {
 		require.NotEqual(t, lease.ShardOf(testGroup), lease.ShardOf("elsewhere"))
 		k, kOther := collect(t, b.consumer(m, marshal.ConsumerOptions{}, "t")), collect(t, b.consumer(other, marshal.ConsumerOptions{}, "t"))
 		b.ProduceNumbered("t", 4, 0, 10)
-		eventually(t, "all messages", func() bool { return k.count() == 40 && kOther.count() == 40 })
+		eventually(t, "all messages", func() bool { return k.Count() == 40 && kOther.Count() == 40 })
 		before, beforeOther := epochs(m), epochs(other)
 
 		h := b.leaderless(marshal.MarshalTopic, lease.ShardOf(testGroup))
 		eventually(t, "the lease to expire", func() bool { return !leaseValid(m) })
 		assert.ErrorIs(t, m.Healthy(), marshal.ErrSuspended)
 		b.ProduceNumbered("t", 4, 10, 10)
-		eventually(t, "the other group to keep consuming", func() bool { return kOther.count() == 80 })
+		eventually(t, "the other group to keep consuming", func() bool { return kOther.Count() == 80 })
 		assert.True(t, leaseValid(other))
-		assert.Equal(t, 40, k.count(), "nothing may be delivered without a lease")
+		assert.Equal(t, 40, k.Count(), "nothing may be delivered without a lease")
 		late, err := marshal.NewMarshaler("c", "elsewhere", b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(t)))
 		require.NoError(t, err, "a starting worker needs only its own group's shard")
 		late.Terminate()
@@ -226,7 +226,7 @@ func TestLeaderlessShardStopsOnlyItsOwnGroups(t *testing.T) {
 		assert.Regexp(t, named, err.Error(), "the error must name the shard, whether or not a request has failed yet")
 
 		h.Remove()
-		eventually(t, "the group to resume", func() bool { return k.count() == 80 })
+		eventually(t, "the group to resume", func() bool { return k.Count() == 80 })
 		assert.Equal(t, before, epochs(m), "the member must have kept its claims")
 		assert.Equal(t, beforeOther, epochs(other))
 	})
@@ -289,10 +289,10 @@ func TestStoppedBrokerDoesNotCauseEndlessMetadataRequests(t *testing.T) {
 		k := collect(t, b.consumer(m, marshal.ConsumerOptions{WatchInterval: time.Minute}, "t"))
 		eventually(t, "all claims", func() bool { return claimCount(m) == 6 })
 		b.ProduceNumbered("t", 6, 0, 10)
-		eventually(t, "the messages of every partition", func() bool { return k.count() == 60 })
+		eventually(t, "the messages of every partition", func() bool { return k.Count() == 60 })
 		require.NoError(t, b.StopBroker(2))
 		b.ProduceNumbered("t", 6, 10, 10)
-		eventually(t, "messages from the remaining brokers", func() bool { return k.count() == 120 })
+		eventually(t, "messages from the remaining brokers", func() bool { return k.Count() == 120 })
 		asked := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Metadata}, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 		beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 		require.NoError(t, beats.Wait(within(t, patience), 8))
@@ -305,7 +305,7 @@ func TestPartitionMissingFromFetchResponsesRecovers(t *testing.T) {
 		b := newEnv(t, "t")
 		k := collect(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxWait: 20 * time.Millisecond, RetryBackoffMin: time.Millisecond, RetryBackoffMax: 20 * time.Millisecond}, "t"))
 		b.ProduceNumbered("t", 4, 0, 10)
-		eventually(t, "all messages", func() bool { return k.count() == 40 })
+		eventually(t, "all messages", func() bool { return k.Count() == 40 })
 		var left atomic.Int64
 		left.Store(20)
 		id := b.Kfake().TopicInfo("t").TopicID
@@ -324,9 +324,9 @@ func TestPartitionMissingFromFetchResponsesRecovers(t *testing.T) {
 			return nil, nil, false
 		})
 		b.ProduceNumbered("t", 4, 10, 10)
-		eventually(t, "the other partitions' messages", func() bool { return k.count() >= 70 })
-		eventually(t, "all messages", func() bool { return k.count() == 80 })
-		assert.Equal(t, upTo(20), k.offsets("t", 3))
+		eventually(t, "the other partitions' messages", func() bool { return k.Count() >= 70 })
+		eventually(t, "all messages", func() bool { return k.Count() == 80 })
+		assert.Equal(t, upTo(20), k.Offsets("t", 3))
 	})
 }
 
@@ -362,7 +362,7 @@ func TestHeartbeatsRecordEveryOffsetAfterABrokerUpgradeAddsTopicIDs(t *testing.T
 			time.Sleep(pace)
 		}
 		require.NoError(t, c.Healthy())
-		upgraded.crash(stays)
+		upgraded.Crash(stays)
 
 		next := upgraded.marshaler("c", defaultLease)
 		got := collect(t, upgraded.consumer(next, options, "t"))
@@ -370,7 +370,7 @@ func TestHeartbeatsRecordEveryOffsetAfterABrokerUpgradeAddsTopicIDs(t *testing.T
 		upgraded.ProduceNumbered("t", partitions, produced, 1)
 		time.Sleep(pace)
 		for p := range int32(partitions) {
-			offsets := got.offsets("t", p)
+			offsets := got.Offsets("t", p)
 			require.Contains(t, offsets, int64(produced))
 			// Two messages can arrive within the commit interval.
 			assert.LessOrEqual(t, len(offsets)-1, 2, "repeated messages of partition %d", p)
@@ -408,12 +408,12 @@ func TestLeaderEpochOfADeletedTopicWithoutIDSkipsNothing(t *testing.T) {
 				m := b.marshaler("c", marshal.WithLease(10*time.Second, 0))
 				b.consumer(m, marshal.ConsumerOptions{}, "t")
 				b.WaitCommitted("t", 0, 100)
-				b.crash(m)
+				b.Crash(m)
 				time.Sleep(5 * time.Second)
 			}
 			k := collect(t, b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t"))
 			b.WaitCommitted("t", 0, 40)
-			assert.Equal(t, upTo(40), k.offsets("t", 0))
+			assert.Equal(t, upTo(40), k.Offsets("t", 0))
 		})
 	}
 }

@@ -107,8 +107,8 @@ func TestPartitionsNotYieldedByClaimsAreDeliveredNormally(t *testing.T) {
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
 		mine := nextClaim(t, c)
 		k := collect(t, c)
-		eventually(t, "the other partitions' messages", func() bool { return k.count() == 30 })
-		assert.Empty(t, k.offsets("t", mine.Partition))
+		eventually(t, "the other partitions' messages", func() bool { return k.Count() == 30 })
+		assert.Empty(t, k.Offsets("t", mine.Partition))
 		assert.EqualValues(t, 9, take(t, mine, 10)[9].Offset)
 	})
 }
@@ -141,7 +141,7 @@ func TestHandoverClosesClaimDrainingAndThenCancelsClaimContext(t *testing.T) {
 			}
 			return len(moving) == 2
 		})
-		assert.Zero(t, k2.count(), "the handover must wait for the messages in flight")
+		assert.Zero(t, k2.Count(), "the handover must wait for the messages in flight")
 		for _, claim := range moving {
 			require.NoError(t, claim.Context().Err())
 			assertNoDelivery(t, claim)
@@ -151,8 +151,8 @@ func TestHandoverClosesClaimDrainingAndThenCancelsClaimContext(t *testing.T) {
 			for range claim.Messages(context.Background()) {
 				assert.Fail(t, "got a message after the claim ended")
 			}
-			eventually(t, "the new owner to read the remaining messages", func() bool { return len(k2.offsets("t", claim.Partition)) == 6 })
-			assert.EqualValues(t, 4, k2.offsets("t", claim.Partition)[0])
+			eventually(t, "the new owner to read the remaining messages", func() bool { return len(k2.Offsets("t", claim.Partition)) == 6 })
+			assert.EqualValues(t, 4, k2.Offsets("t", claim.Partition)[0])
 			delete(claims, claim.Partition)
 		}
 		for _, claim := range claims {
@@ -213,8 +213,8 @@ func TestClaimReleaseMovesAConsumersPartitionToAnotherMember(t *testing.T) {
 		ms := take(t, claim, 8) // all in flight
 		released := time.Now()
 		require.NoError(t, claim.Release(within(t, patience), 5))
-		eventually(t, "the new owner to read the remaining messages", func() bool { return len(k2.offsets("t", claim.Partition)) == 5 })
-		assert.EqualValues(t, 5, k2.offsets("t", claim.Partition)[0])
+		eventually(t, "the new owner to read the remaining messages", func() bool { return len(k2.Offsets("t", claim.Partition)) == 5 })
+		assert.EqualValues(t, 5, k2.Offsets("t", claim.Partition)[0])
 		assert.ErrorIs(t, ms[6].Commit(), marshal.ErrClaimLost)
 		assert.ErrorIs(t, claim.Release(within(t, patience), 6), marshal.ErrClaimLost, "the claim has already ended")
 		assert.ErrorIs(t, claim.Progress(within(t, patience), 6), marshal.ErrClaimLost)
@@ -298,7 +298,7 @@ func TestClaimProgressDuringAHandoverIsDurable(t *testing.T) {
 				return moving != nil
 			})
 			require.NoError(t, moving.Progress(within(t, patience), 4), "the handover itself must confirm the offset")
-			eventually(t, "the new owner to read the remaining messages", func() bool { return len(k2.offsets("t", moving.Partition)) == 6 })
+			eventually(t, "the new owner to read the remaining messages", func() bool { return len(k2.Offsets("t", moving.Partition)) == 6 })
 			delete(claims, moving.Partition)
 		}
 		for _, claim := range claims {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 )
 
 const slowHeartbeat = 6 * time.Second
@@ -142,7 +143,7 @@ func TestALongCommitIntervalDoesNotDelayFlushSeekCloseOrHandover(t *testing.T) {
 			w := newPacedWorker(t, marshal.ConsumerOptions{CommitInterval: time.Minute})
 			w.settle()
 			w.ProduceNumbered("t", 1, 1, 1)
-			held := fetchUncommitted(t, w.c, 2)
+			held := testenv.FetchUncommitted(t, w.c, 2)
 			require.NoError(t, w.c.CommitMessages(within(t, patience), held[0])) // restarts the heartbeat interval
 			require.NoError(t, held[1].Commit())
 			time.Sleep(2 * time.Second)
@@ -160,7 +161,7 @@ func TestALongCommitIntervalDelaysNoStallCheck(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		w := newPacedWorker(t, marshal.ConsumerOptions{CommitInterval: time.Minute, StallTimeout: time.Second})
 		w.settle()
-		fetchUncommitted(t, w.c, 1)
+		testenv.FetchUncommitted(t, w.c, 1)
 		time.Sleep(2100 * time.Millisecond)
 		assert.Positive(t, partitionState(w.m, "t", 0).Stalled)
 	})

@@ -117,17 +117,17 @@ func TestRepeatedHandoversNeverLowerTheCommittedOffset(t *testing.T) {
 			eventually(t, "each member to own one partition", func() bool { return claimCount(p) == 1 && claimCount(q) == 1 })
 			b.ProduceNumbered("t", 2, written, 100)
 			written += 100
-			eventually(t, "all messages", func() bool { return kp.count()+others+kq.count() == 2*written })
+			eventually(t, "all messages", func() bool { return kp.Count()+others+kq.Count() == 2*written })
 			q.Terminate()
-			others += kq.count()
+			others += kq.Count()
 			eventually(t, "both partitions to return to the first member", func() bool { return claimCount(p) == 2 })
 			b.ProduceNumbered("t", 2, written, 100)
 			written += 100
-			eventually(t, "all messages", func() bool { return kp.count()+others == 2*written })
+			eventually(t, "all messages", func() bool { return kp.Count()+others == 2*written })
 		}
 		assert.Equal(t, 1000, others)
 		for id := range int32(2) {
-			assert.True(t, slices.IsSorted(kp.offsets("t", id)), "offsets of partition %d at the first member: %v", id, kp.offsets("t", id))
+			assert.True(t, slices.IsSorted(kp.Offsets("t", id)), "offsets of partition %d at the first member: %v", id, kp.Offsets("t", id))
 		}
 		p.Terminate()
 		require.EqualValues(t, 2*written, b.CommittedSum("t", 2))
@@ -163,14 +163,14 @@ func TestRegainedPartitionResumesWhereTheOtherOwnerStopped(t *testing.T) {
 			q := b.marshaler("q", unhurried)
 			kq := collect(t, b.consumer(q, o, "t"))
 			b.ProduceNumbered("t", 1, 100, 100)
-			eventually(t, "the second member to read the new messages", func() bool { return kq.count() == 100 })
+			eventually(t, "the second member to read the new messages", func() bool { return kq.Count() == 100 })
 			b.Faults().Clear()
 			eventually(t, "the first member to rejoin", func() bool { return memberCount(q) == 2 })
 			q.Terminate()
 			b.ProduceNumbered("t", 1, 200, 100)
-			eventually(t, "the first member to read the new messages", func() bool { return kp.count() == 200 })
-			assert.Equal(t, append(upTo(100), upTo(300)[200:]...), kp.offsets("t", 0))
-			assert.Equal(t, upTo(200)[100:], kq.offsets("t", 0))
+			eventually(t, "the first member to read the new messages", func() bool { return kp.Count() == 200 })
+			assert.Equal(t, append(upTo(100), upTo(300)[200:]...), kp.Offsets("t", 0))
+			assert.Equal(t, upTo(200)[100:], kq.Offsets("t", 0))
 			b.WaitCommitted("t", 0, 300)
 		})
 	}
@@ -204,7 +204,7 @@ func TestOutOfOrderCommitsNeverPassAnUnfinishedMessage(t *testing.T) {
 			if but >= 0 {
 				assert.ErrorIs(t, c.CommitMessages(ctx, last), marshal.ErrCommitPending, "the commit is remembered, but not yet durable")
 			}
-			b.crash(m)
+			b.Crash(m)
 			return m, got
 		}
 		_, first := read("a", 2, 0)
@@ -259,7 +259,7 @@ func TestConcurrentCommitsAndFlushesNeverLowerTheOffset(t *testing.T) {
 		}
 
 		// The remaining messages are committed while a heartbeat and a commit to Kafka get no response.
-		rest := fetchUncommitted(t, c, 200)
+		rest := testenv.FetchUncommitted(t, c, 200)
 		heartbeats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Freeze})
 		commits := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.OffsetCommit}, Do: testutil.Freeze})
 		began := time.Now()

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -61,7 +62,7 @@ func TestFlushSucceedsOnlyOnceTheOffsetIsDurable(t *testing.T) {
 			require.NoError(t, c.Flush(within(t, patience)), "the write must be retried")
 			require.EqualValues(t, 10, partitionState(m, "t", 0).Next)
 			require.EqualValues(t, 10, b.CommittedSum("t", 1))
-			b.crash(m)
+			b.Crash(m)
 			reader := b.marshaler("b")
 			assert.EqualValues(t, 10, partitionState(reader, "t", 0).Next, "the next member must see the flushed offset")
 			b.Faults().Clear()
@@ -88,7 +89,7 @@ func TestSuccessorOfKilledOwnerStartsAtLastFlushedOffset(t *testing.T) {
 		b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Drop})
 		require.NoError(t, late.Commit())
 		require.Error(t, c.Flush(within(t, 100*time.Millisecond)))
-		b.crash(m)
+		b.Crash(m)
 		msg, err := b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t").FetchMessage(within(t, patience))
 		require.NoError(t, err)
 		assert.EqualValues(t, 12, msg.Offset)
@@ -104,7 +105,7 @@ func twoPartitionsInFlight(t *testing.T) (*testEnv, *marshal.Consumer, [2][]*mar
 	b.ProduceNumbered("t", 2, 0, 10)
 	c := b.consumer(b.marshaler("a", marshal.WithLease(marshal.LeaseTTL, 0)), marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "t")
 	var ms [2][]*marshal.Message
-	for _, m := range fetchUncommitted(t, c, 20) {
+	for _, m := range testenv.FetchUncommitted(t, c, 20) {
 		ms[m.Partition] = append(ms[m.Partition], m)
 	}
 	return b, c, ms
@@ -157,7 +158,7 @@ func TestLostClaimFailsAWholeBatchCommitButOnlyPartOfCommitMessages(t *testing.T
 		ctx := within(t, patience)
 		require.NoError(t, c.Seek(ctx, "t", 1, 0))
 		<-ms[1][0].Context().Done()
-		fetchUncommitted(t, c, 10)
+		testenv.FetchUncommitted(t, c, 10)
 		assert.ErrorIs(t, commitAsBatch(ms[0][0], ms[1][0]), marshal.ErrClaimLost)
 		assert.Equal(t, [2]int64{0, 0}, committedOffsetsOfBoth(c), "a Batch is refused as a whole")
 		assert.ErrorIs(t, c.CommitMessages(ctx, ms[1][0], ms[0][0]), marshal.ErrClaimLost)

@@ -151,7 +151,7 @@ func TestHealthyMemberWritesNoConditions(t *testing.T) {
 		b.ProduceNumbered("t", 2, 0, 10)
 		m := b.process("a", testGroup, 10*time.Second)
 		read := collect(t, b.consumer(m, marshal.ConsumerOptions{}, "t"))
-		eventually(t, "all messages", func() bool { return read.count() == 20 })
+		eventually(t, "all messages", func() bool { return read.Count() == 20 })
 		from := len(b.Records())
 
 		// Wait until a second member reports a condition. By then the healthy member would have

@@ -208,7 +208,7 @@ func TestFetchThrottlingIsHonouredAndIsNotAFailure(t *testing.T) {
 			c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 			k := collect(t, c)
 			b.ProduceNumbered("t", 4, 0, 10)
-			eventually(t, "all messages", func() bool { return k.count() == 40 })
+			eventually(t, "all messages", func() bool { return k.Count() == 40 })
 			before, dials, quietly := epochs(m), c.Stats().Dials, seen.Len()
 			topic := "t"
 			if name == "coordination" {
@@ -220,7 +220,7 @@ func TestFetchThrottlingIsHonouredAndIsNotAFailure(t *testing.T) {
 			leaseStayedValid := true
 			eventually(t, "the throttling to end and all messages to arrive", func() bool {
 				leaseStayedValid = leaseStayedValid && leaseValid(m)
-				return left.Load() == 0 && k.count() == 80
+				return left.Load() == 0 && k.Count() == 80
 			})
 			assert.True(t, leaseStayedValid)
 			took := time.Since(begin)
@@ -257,7 +257,7 @@ func TestThrottledHeartbeatArrivesInTime(t *testing.T) {
 			for i := 0; f.Hits() < 6; i++ {
 				testenv.WaitTicks(t, 1, ttl/100) // paces the traffic
 				b.ProduceNumbered("t", 4, i*5, 5)
-				eventually(t, "messages", func() bool { leaseStayedValid = leaseStayedValid && leaseValid(m); return k.count() >= 20*(i+1) })
+				eventually(t, "messages", func() bool { leaseStayedValid = leaseStayedValid && leaseValid(m); return k.Count() >= 20*(i+1) })
 			}
 			assert.True(t, leaseStayedValid)
 			f.Remove()
@@ -292,7 +292,7 @@ func TestRevokedCredentialsEndTheLeaseAreReportedAndRecover(t *testing.T) {
 			c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 			k := collect(t, c)
 			b.ProduceNumbered("t", 4, 0, 10)
-			eventually(t, "all messages", func() bool { return k.count() == 40 })
+			eventually(t, "all messages", func() bool { return k.Count() == 40 })
 
 			refuse(true)
 			dialed := time.Now()
@@ -311,7 +311,7 @@ func TestRevokedCredentialsEndTheLeaseAreReportedAndRecover(t *testing.T) {
 			assert.LessOrEqual(t, seen.Len()-lines, 10+int(time.Since(begin)/time.Second), "retries must not flood the application log")
 			refuse(false)
 			b.ProduceNumbered("t", 4, 10, 10)
-			eventually(t, "the consumer to resume by itself", func() bool { return k.count() >= 80 })
+			eventually(t, "the consumer to resume by itself", func() bool { return k.Count() >= 80 })
 			healthy(t, m)
 		})
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -23,12 +24,12 @@ func TestOneConsumerReadsEverythingOnceAndInOrder(t *testing.T) {
 		b.ProduceNumbered("t", 4, 0, 500)
 		m := b.marshaler("a")
 		k := collect(t, b.consumer(m, marshal.ConsumerOptions{}, "t"))
-		eventually(t, "all messages", func() bool { return k.count() == 2000 })
+		eventually(t, "all messages", func() bool { return k.Count() == 2000 })
 		for p := range int32(4) {
-			assert.Equal(t, upTo(500), k.offsets("t", p))
+			assert.Equal(t, upTo(500), k.Offsets("t", p))
 		}
 		b.ProduceNumbered("t", 4, 500, 10)
-		eventually(t, "messages that came later", func() bool { return k.count() == 2040 })
+		eventually(t, "messages that came later", func() bool { return k.Count() == 2040 })
 	})
 }
 
@@ -39,16 +40,16 @@ func TestTerminateWithReleaseLetsNextOwnerResumeExactly(t *testing.T) {
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		k := collect(t, c)
-		eventually(t, "all messages", func() bool { return k.count() == 400 })
+		eventually(t, "all messages", func() bool { return k.Count() == 400 })
 		assert.True(t, c.Terminate(true))
 		m.Terminate()
 
 		b.ProduceNumbered("t", 4, 100, 5)
 		m2 := b.marshaler("b")
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
-		eventually(t, "the new messages", func() bool { return k2.count() >= 20 })
+		eventually(t, "the new messages", func() bool { return k2.Count() >= 20 })
 		for p := range int32(4) {
-			assert.Equal(t, []int64{100, 101, 102, 103, 104}, k2.offsets("t", p))
+			assert.Equal(t, []int64{100, 101, 102, 103, 104}, k2.Offsets("t", p))
 		}
 	})
 }
@@ -59,14 +60,14 @@ func TestSecondMemberGetsHalfThePartitionsWithoutRedelivery(t *testing.T) {
 		b.ProduceNumbered("t", 4, 0, 100)
 		m1 := b.marshaler("a")
 		k1 := collect(t, b.consumer(m1, marshal.ConsumerOptions{}, "t"))
-		eventually(t, "the first member to read all messages", func() bool { return k1.count() == 400 })
+		eventually(t, "the first member to read all messages", func() bool { return k1.Count() == 400 })
 		m2 := b.marshaler("b")
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
 		eventually(t, "each member to own two partitions", func() bool { return claimCount(m1) == 2 && claimCount(m2) == 2 })
 		b.ProduceNumbered("t", 4, 100, 50)
-		eventually(t, "the remaining messages", func() bool { return k1.count()+k2.count() == 600 })
-		assert.Equal(t, 500, k1.count())
-		assert.Equal(t, 100, k2.count())
+		eventually(t, "the remaining messages", func() bool { return k1.Count()+k2.Count() == 600 })
+		assert.Equal(t, 500, k1.Count())
+		assert.Equal(t, 100, k2.Count())
 	})
 }
 
@@ -83,7 +84,7 @@ func TestCommitMessagesSurvivesACrash(t *testing.T) {
 			require.NoError(t, err)
 			require.NoError(t, c.CommitMessages(ctx, msg))
 		}
-		b.crash(m)
+		b.Crash(m)
 		m2 := b.marshaler("b")
 		msg, err := b.consumer(m2, marshal.ConsumerOptions{}, "t").FetchMessage(ctx)
 		require.NoError(t, err)
@@ -105,7 +106,7 @@ func TestDisconnectedWorkerLosesItsPartitionsAfterTheLease(t *testing.T) {
 
 		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Drop})
 		eventually(t, "the second member to own all partitions", func() bool { return claimCount(m2) == 4 })
-		eventually(t, "the messages to be redelivered", func() bool { return k2.count() >= 40 })
+		eventually(t, "the messages to be redelivered", func() bool { return k2.Count() >= 40 })
 		eventually(t, "the old owner's commit to be refused", func() bool { return errors.Is(first.Commit(), marshal.ErrClaimLost) })
 		assert.ErrorIs(t, context.Cause(first.Context()), marshal.ErrClaimLost)
 		f.Remove()
@@ -136,8 +137,8 @@ func TestMaxInFlightPausesOnlyTheFullPartition(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 4, 0, 100)
 		k := collectBut(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxInFlight: 10}, "t"), func(m *marshal.Message) bool { return m.Partition == 0 })
-		eventually(t, "the other partitions' messages", func() bool { return k.count() == 310 })
-		assert.Equal(t, upTo(10), k.offsets("t", 0))
+		eventually(t, "the other partitions' messages", func() bool { return k.Count() == 310 })
+		assert.Equal(t, upTo(10), k.Offsets("t", 0))
 	})
 }
 
@@ -185,7 +186,7 @@ func TestWholeTopicsGoToOneProcessEach(t *testing.T) {
 		k1 := collect(t, b.consumer(m1, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t", "u"))
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t", "u"))
 		eventually(t, "each member to own one topic", func() bool { return claimCount(m1) == 1 && claimCount(m2) == 1 })
-		eventually(t, "all messages", func() bool { return k1.count()+k2.count() >= 400 })
+		eventually(t, "all messages", func() bool { return k1.Count()+k2.Count() >= 400 })
 	})
 }
 
@@ -197,8 +198,8 @@ func TestStartLatestSkipsExistingMessages(t *testing.T) {
 		k := collect(t, b.consumer(m, marshal.ConsumerOptions{StartOffset: marshal.StartLatest}, "t"))
 		eventually(t, "claims", func() bool { return len(m.State().Keys) == 4 && m.State().Keys[3].Next == 10 })
 		b.ProduceNumbered("t", 4, 10, 1)
-		eventually(t, "only the new messages", func() bool { return k.count() == 4 })
-		assert.Equal(t, []int64{10}, k.offsets("t", 0))
+		eventually(t, "only the new messages", func() bool { return k.Count() == 4 })
+		assert.Equal(t, []int64{10}, k.Offsets("t", 0))
 	})
 }
 
@@ -236,7 +237,7 @@ func TestTwoConsumersOfOneTopic(t *testing.T) {
 			c := b.consumer(m, first, "t", "u")
 			k := collect(t, c)
 			b.ProduceNumbered("t", 4, 0, 10)
-			eventually(t, "messages", func() bool { return k.count() == 40 })
+			eventually(t, "messages", func() bool { return k.Count() == 40 })
 			before := epochs(m)
 			var wg sync.WaitGroup
 			for _, o := range []marshal.ConsumerOptions{{}, {ClaimEntireTopic: true}} {
@@ -249,7 +250,7 @@ func TestTwoConsumersOfOneTopic(t *testing.T) {
 			}
 			wg.Wait()
 			b.ProduceNumbered("t", 4, 10, 10)
-			eventually(t, "messages", func() bool { return k.count() == 80 })
+			eventually(t, "messages", func() bool { return k.Count() == 80 })
 			assert.Equal(t, before, epochs(m))
 
 			var made atomic.Int64
@@ -267,7 +268,7 @@ func TestTwoConsumersOfOneTopic(t *testing.T) {
 			require.True(t, c.Terminate(true))
 			again := collect(t, b.consumer(m, first, "t", "u"))
 			b.ProduceNumbered("u", 4, 0, 10)
-			eventually(t, "the next consumer to read the messages", func() bool { return again.count() == 40 })
+			eventually(t, "the next consumer to read the messages", func() bool { return again.Count() == 40 })
 		})
 	}
 	simulateSubtest(t, "two Marshalers of one client id", func(t *testing.T) {
@@ -296,20 +297,20 @@ func TestTwoConsumersOfOneTopic(t *testing.T) {
 		require.NoError(t, err)
 		t.Cleanup(cluster.Terminate)
 		var ms []*marshal.Marshaler
-		var ks []*collector
+		var ks []*testenv.Collector
 		for i, topics := range [][]string{{"t", "u"}, {"u", "v"}} {
 			m, err := cluster.NewMarshaler(fmt.Sprint("m", i), testGroup)
 			require.NoError(t, err)
 			ms = append(ms, m)
 			ks = append(ks, collect(t, b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: true}, topics...)))
 		}
-		eventually(t, "all messages", func() bool { return ks[0].count()+ks[1].count() >= 120 })
+		eventually(t, "all messages", func() bool { return ks[0].Count()+ks[1].Count() >= 120 })
 		for i, topic := range []string{"t", "v"} {
-			assert.Empty(t, ks[1-i].offsets(topic, 0), "a member that does not subscribe to %s must not get its messages", topic)
+			assert.Empty(t, ks[1-i].Offsets(topic, 0), "a member that does not subscribe to %s must not get its messages", topic)
 		}
 		ms[0].Terminate()
 		b.ProduceNumbered("u", 4, 10, 10)
-		eventually(t, "the remaining member to read the topic that both subscribed to", func() bool { return len(ks[1].offsets("u", 0)) >= 10 })
+		eventually(t, "the remaining member to read the topic that both subscribed to", func() bool { return len(ks[1].Offsets("u", 0)) >= 10 })
 	})
 }
 

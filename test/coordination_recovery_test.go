@@ -33,7 +33,7 @@ func TestRunningWorkerGrowsACoordinationTopicThatWasRecreatedTooSmall(t *testing
 			healthy(t, m)
 			b.ProduceNumbered("t", 1, 5, 5)
 			b.WaitCommitted("t", 0, 10)
-			assert.Equal(t, upTo(10), k.offsets("t", 0))
+			assert.Equal(t, upTo(10), k.Offsets("t", 0))
 		})
 	}
 }
@@ -133,7 +133,7 @@ func TestRunningWorkerResumesAfterARestoreLowersTheCoordinationEpoch(t *testing.
 		require.ErrorIs(t, m.Healthy(), marshal.ErrSuspended, "the lower epoch counts as stale metadata for a minute")
 		b.ProduceNumbered("t", 1, 5, 5)
 		time.Sleep(20 * time.Second) // the rest of that minute, and the lease of its earlier instance
-		assert.Equal(t, upTo(10), k.offsets("t", 0))
+		assert.Equal(t, upTo(10), k.Offsets("t", 0))
 		assert.NoError(t, m.Healthy())
 	})
 }
@@ -161,6 +161,6 @@ func TestStaleMetadataWithTooFewShardsCostsNoClaim(t *testing.T) {
 		catchUp()
 		time.Sleep(2 * time.Second)
 		assert.NoError(t, m.Healthy())
-		assert.Empty(t, heard.of(marshal.ClaimLost))
+		assert.Empty(t, heard.Of(marshal.ClaimLost))
 	})
 }

@@ -37,10 +37,10 @@ func TestGroupRecoversFromRecreatedCoordinationTopic(t *testing.T) {
 			b.ProduceNumbered("t", 9, 0, 50)
 			require.NoError(t, b.CreateTopic(marshal.MarshalTopic, 32, nil))
 			var ms []*marshal.Marshaler
-			var ks []*collector
+			var ks []*testenv.Collector
 			count := func() (n int) {
 				for _, k := range ks {
-					n += k.count()
+					n += k.Count()
 				}
 				return n
 			}
@@ -288,26 +288,26 @@ func TestMemberBehindShardStartDiscardsWorldStateAndRejoins(t *testing.T) {
 		waitForBalance(t, 4, m1, m2)
 		at := slices.IndexFunc(m1.State().Instances, func(i marshal.InstanceState) bool { return i.Client == "a" })
 		before := m1.State().Instances[at].Instance
-		eventually(t, "all messages", func() bool { return k1.count()+k2.count() >= 200 })
+		eventually(t, "all messages", func() bool { return k1.Count()+k2.Count() >= 200 })
 		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Reads, Do: testutil.Cut})
 		eventually(t, "the second member to own all partitions", func() bool { return claimCount(m2) == 4 })
 		_, end, err := b.Offsets(marshal.MarshalTopic, lease.ShardOf(testGroup))
 		require.NoError(t, err)
 		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), end))
-		was := k1.count()
+		was := k1.Count()
 		b.ProduceNumbered("t", 4, 50, 10)
 		eventually(t, "the second member to read the new messages", func() bool {
-			return !slices.ContainsFunc([]int32{0, 1, 2, 3}, func(p int32) bool { return !slices.Contains(k2.offsets("t", p), 59) })
+			return !slices.ContainsFunc([]int32{0, 1, 2, 3}, func(p int32) bool { return !slices.Contains(k2.Offsets("t", p), 59) })
 		})
 		f.Remove()
 		eventually(t, "the first member to rejoin", func() bool { return memberCount(m1) == 2 && memberCount(m2) == 2 })
-		assert.Equal(t, was, k1.count(), "nothing may be delivered under the discarded world state")
+		assert.Equal(t, was, k1.Count(), "nothing may be delivered under the discarded world state")
 		for _, r := range b.log(b.readOnlyCluster(), testGroup) {
 			assert.NotEqual(t, before, r.Instance, "the old instance must write nothing more: %s", r.Text)
 		}
 		waitForBalance(t, 4, m1, m2)
 		b.ProduceNumbered("t", 4, 60, 10)
-		eventually(t, "the first member to receive messages again", func() bool { return k1.count() > was && k1.count()+k2.count() >= 280 })
+		eventually(t, "the first member to receive messages again", func() bool { return k1.Count() > was && k1.Count()+k2.Count() >= 280 })
 	})
 }
 
@@ -333,7 +333,7 @@ func TestJoinAfterRetentionWithoutMembersStartsAtKafkaOffsets(t *testing.T) {
 		b.ProduceNumbered("t", 4, 0, 10)
 		m1 := b.marshaler("a")
 		k1 := collect(t, b.consumer(m1, marshal.ConsumerOptions{}, "t"))
-		eventually(t, "all messages", func() bool { return k1.count() == 40 })
+		eventually(t, "all messages", func() bool { return k1.Count() == 40 })
 		m1.Terminate()
 		require.NoError(t, b.DeleteRecords(marshal.MarshalTopic, lease.ShardOf(testGroup), -1))
 		c, err := marshal.Dial("b", b.Addrs(), b.network(), marshal.WithLease(testTTL, 0), marshal.WithLogger(testutil.Logger(t)))
@@ -343,8 +343,8 @@ func TestJoinAfterRetentionWithoutMembersStartsAtKafkaOffsets(t *testing.T) {
 		require.NoError(t, err)
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
 		b.ProduceNumbered("t", 4, 10, 1)
-		eventually(t, "the new messages", func() bool { return k2.count() >= 4 })
-		assert.Equal(t, []int64{10}, k2.offsets("t", 0), "the member must start at Kafka's committed offset")
+		eventually(t, "the new messages", func() bool { return k2.Count() >= 4 })
+		assert.Equal(t, []int64{10}, k2.Offsets("t", 0), "the member must start at Kafka's committed offset")
 	})
 }
 
@@ -389,7 +389,7 @@ func TestMemberThatCanWriteButNotReadLosesItsPartitions(t *testing.T) {
 		eventually(t, "the lease to expire", func() bool { return !leaseValid(m1) })
 		eventually(t, "the second member to own all partitions", func() bool { return claimCount(m2) == 4 })
 		b.ProduceNumbered("t", 4, 10, 10)
-		eventually(t, "all messages", func() bool { return k1.count()+k2.count() >= 80 })
+		eventually(t, "all messages", func() bool { return k1.Count()+k2.Count() >= 80 })
 		f.Remove()
 		eventually(t, "the first member to rejoin", func() bool { return memberCount(m1) == 2 && memberCount(m2) == 2 && leaseValid(m1) })
 	})
@@ -403,11 +403,11 @@ func TestDeletedCoordinationTopicIsRecreated(t *testing.T) {
 		k := collect(t, b.consumer(m, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t"))
 		eventually(t, "all messages, and their offsets in Kafka", func() bool {
 			offset, _, err := b.Committed(testGroup, "t", 3)
-			return err == nil && offset == 10 && k.count() == 40
+			return err == nil && offset == 10 && k.Count() == 40
 		})
 		require.NoError(t, b.DeleteTopic(marshal.MarshalTopic))
 		b.ProduceNumbered("t", 4, 10, 5)
-		eventually(t, "the new messages", func() bool { return k.count() >= 60 })
+		eventually(t, "the new messages", func() bool { return k.Count() >= 60 })
 		eventually(t, "the topic to be re-created", func() bool { return b.Kfake().TopicInfo(marshal.MarshalTopic) != nil }) // The old lease may stay valid until then.
 	})
 }

@@ -71,7 +71,7 @@ func TestMissingTopicIsCreatedExplicitlyOrNotAtAll(t *testing.T) {
 			assert.Nil(t, b.Kfake().TopicInfo("data"), "a metadata request must not create the topic")
 			require.NoError(t, b.CreateTopic("data", 2, nil))
 			b.ProduceNumbered("data", 2, 0, 5)
-			eventually(t, "the new topic's messages", func() bool { return k.count() == 10 })
+			eventually(t, "the new topic's messages", func() bool { return k.Count() == 10 })
 		})
 	}
 }
@@ -185,7 +185,7 @@ func TestMissingPermissionIsNamedAndRetriedSlowly(t *testing.T) {
 			m := a.marshaler("a", a.limited(), marshal.WithLogger(log))
 			k := collect(t, a.consumer(m, marshal.ConsumerOptions{}, "t"))
 			a.ProduceNumbered("t", 4, 0, 5)
-			eventually(t, "all messages", func() bool { return k.count() == 20 })
+			eventually(t, "all messages", func() bool { return k.Count() == 20 })
 		})
 	}
 	for name, c := range map[string]struct {
@@ -206,7 +206,7 @@ func TestMissingPermissionIsNamedAndRetriedSlowly(t *testing.T) {
 			cons := a.consumer(m, marshal.ConsumerOptions{CommitInterval: 50 * time.Millisecond, MaxWait: 5 * time.Second}, "t")
 			k := collect(t, cons)
 			a.ProduceNumbered("t", 4, 0, 5)
-			eventually(t, "all messages", func() bool { return k.count() == 20 && a.CommittedSum("t", 4) == 20 })
+			eventually(t, "all messages", func() bool { return k.Count() == 20 && a.CommittedSum("t", 4) == 20 })
 			// A partition that has missed the long poll is fetched every few milliseconds until that ends.
 			// Those requests would be counted as retries.
 			time.Sleep(cons.Options().MaxWait)
@@ -215,7 +215,7 @@ func TestMissingPermissionIsNamedAndRetriedSlowly(t *testing.T) {
 				eventually(t, "delivery to stop", func() bool { return !leaseValid(m) })
 			} else {
 				a.ProduceNumbered("t", 4, 5, 5)
-				eventually(t, "delivery to continue", func() bool { return k.count() == 40 })
+				eventually(t, "delivery to continue", func() bool { return k.Count() == 40 })
 			}
 			assertSlowRetries(t, a, seen, c.keys...)
 			assert.True(t, seen.WaitFor("warning", c.says))
@@ -279,7 +279,7 @@ func TestGroupDetectsCompactedCoordinationTopicAndConverges(t *testing.T) {
 		o := marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}
 		k1, k2 := collect(t, b.consumer(m1, o, "t")), collect(t, b.consumer(m2, o, "t"))
 		waitForBalance(t, 4, m1, m2)
-		eventually(t, "all messages", func() bool { return k1.count()+k2.count() >= 40 && b.CommittedSum("t", 4) == 40 })
+		eventually(t, "all messages", func() bool { return k1.Count()+k2.Count() >= 40 && b.CommittedSum("t", 4) == 40 })
 		_, end, err := b.Offsets(marshal.MarshalTopic, lease.ShardOf(testGroup))
 		require.NoError(t, err)
 		t.Cleanup(b.OnBatch(marshal.MarshalTopic, lease.ShardOf(testGroup), func(raw []byte) []byte {
@@ -288,15 +288,15 @@ func TestGroupDetectsCompactedCoordinationTopicAndConverges(t *testing.T) {
 		events := listen(t, m1)
 		m3 := b.marshaler("c")
 		k3 := collect(t, b.consumer(m3, o, "t"))
-		events.wait(t, marshal.HistoryDiffers)
+		events.Wait(t, marshal.HistoryDiffers)
 		eventually(t, "all members to see each other again", func() bool { return memberCount(m1) == 3 && memberCount(m2) == 3 && memberCount(m3) == 3 })
 		waitForBalance(t, 4, m1, m2, m3)
 		b.ProduceNumbered("t", 4, 10, 10)
 		eventually(t, "the new messages", func() bool {
 			n := map[string]bool{}
-			for _, k := range []*collector{k1, k2, k3} {
+			for _, k := range []*testenv.Collector{k1, k2, k3} {
 				for p := range int32(4) {
-					for _, at := range k.offsets("t", p) {
+					for _, at := range k.Offsets("t", p) {
 						n[fmt.Sprint(p, at)] = true
 					}
 				}
@@ -424,8 +424,8 @@ func TestARefusedJoinIsReportedAndMakesTheMemberUnhealthy(t *testing.T) {
 		// which sends that record alone.
 		b.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: marshal.MarshalTopic, Err: kerr.MessageTooLarge, Count: 2})
 		b.consumer(m, marshal.ConsumerOptions{}, "t")
-		heard.waitText(t, marshal.Trouble, "raise max.message.bytes")
-		heard.waitText(t, marshal.Trouble, "give each member fewer topics")
+		heard.WaitText(t, marshal.Trouble, "raise max.message.bytes")
+		heard.WaitText(t, marshal.Trouble, "give each member fewer topics")
 		assert.ErrorContains(t, m.Healthy(), "give each member fewer topics")
 		assert.Zero(t, claimCount(m))
 	})

@@ -95,7 +95,7 @@ func TestCoPartitionKeepsSetsTogetherThroughJoinsExitsKillsAndSeeks(t *testing.T
 			func() { grow(3) },
 			func() { grow(5) },
 			func() { grow(7) },
-			func() { b.crash(members[0]); readers.Go(members[1].Terminate); members = members[2:] },
+			func() { b.Crash(members[0]); readers.Go(members[1].Terminate); members = members[2:] },
 			func() { readers.Go(members[0].Terminate); readers.Go(members[1].Terminate); members = members[2:] },
 			func() { grow(5) },
 		} {
@@ -166,7 +166,7 @@ func awaitSetProblem(t *testing.T, m *marshal.Marshaler, events *eventRecorder, 
 	t.Helper()
 	eventually(t, text, func() bool {
 		return strings.Contains(fmt.Sprint(m.Healthy()), text) && strings.Contains(fmt.Sprint(m.State().Notices), text) &&
-			slices.ContainsFunc(events.of(marshal.BalancingChanged), func(e marshal.Event) bool { return strings.Contains(e.Text, text) })
+			slices.ContainsFunc(events.Of(marshal.BalancingChanged), func(e marshal.Event) bool { return strings.Contains(e.Text, text) })
 	})
 }
 
@@ -178,14 +178,14 @@ func TestCoPartitionReportsConflictsAndRecovers(t *testing.T) {
 		b.consumer(m, coPartition, "left", "right")
 		plain := b.consumer(other, marshal.ConsumerOptions{}, "left", "right")
 		awaitSetProblem(t, m, events, "subscribes to left without CoPartition")
-		assert.Equal(t, "b", events.wait(t, marshal.BalancingChanged).Client)
+		assert.Equal(t, "b", events.Wait(t, marshal.BalancingChanged).Client)
 		waitForBalance(t, 6, m, other)
 
 		plain.Terminate(true)
 		b.consumer(other, coPartition, "left", "right")
 		awaitSets(t, 3, 6, m, other)
 		eventually(t, "recovery", func() bool {
-			all := events.of(marshal.BalancingChanged)
+			all := events.Of(marshal.BalancingChanged)
 			return m.Healthy() == nil && len(m.State().Notices) == 0 && all[len(all)-1].Text == "co-partitioning is on again"
 		})
 	})

@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -104,7 +105,7 @@ func TestEmitFailsOutsideAHandler(t *testing.T) {
 		require.NoError(t, err)
 		m := b.marshaler("other")
 		c := b.consumer(m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "t")
-		fetched := fetchUncommitted(t, c, 1)[0]
+		fetched := testenv.FetchUncommitted(t, c, 1)[0]
 		m.Terminate()
 		for _, m := range []*marshal.Message{nil, read, fetched} {
 			assert.ErrorContains(t, m.Emit(marshal.Output{Topic: "out"}), "only in a handler")
@@ -169,7 +170,7 @@ func TestUnacknowledgedOutputsAreWrittenAfterACrash(t *testing.T) {
 		old := b.runWorker("a", quickCommits, marshal.RunOptions{}, forward)
 		old.awaitProblem("an output could not be written") // By now, a heartbeat would have recorded any wrongly advanced offset.
 		assert.EqualValues(t, 100, old.Stats().PendingOutputs)
-		b.crash(old.m)
+		b.Crash(old.m)
 		failing.Remove()
 		b.runWorker("b", quickCommits, marshal.RunOptions{}, forward).awaitPosition(100)
 		b.requireForwarded(100)

@@ -43,9 +43,9 @@ func TestEventsArriveInOrderFromSubscriptionUntilTerminate(t *testing.T) {
 		before := listen(t, m)
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		own := listen(t, c)
-		eventually(t, "claims", func() bool { return len(before.of(marshal.ClaimStarted)) == 4 })
+		eventually(t, "claims", func() bool { return len(before.Of(marshal.ClaimStarted)) == 4 })
 		late := c.Events(context.Background()) // The subscription starts here, although it is read only after Terminate.
-		started := before.of(marshal.ClaimStarted)
+		started := before.Of(marshal.ClaimStarted)
 		slices.SortFunc(started, func(a, b marshal.Event) int { return int(a.Partition - b.Partition) })
 		for i, e := range started {
 			assert.Equal(t, "t", e.Topic)
@@ -55,8 +55,8 @@ func TestEventsArriveInOrderFromSubscriptionUntilTerminate(t *testing.T) {
 			assert.Equal(t, fmt.Sprintf("t/%d was claimed", i), e.Text)
 		}
 		require.True(t, c.Terminate(true))
-		<-own.done
-		assert.Len(t, own.of(marshal.ClaimReleased), 4, "the consumer's last events must be delivered")
+		<-own.Done
+		assert.Len(t, own.Of(marshal.ClaimReleased), 4, "the consumer's last events must be delivered")
 		var kinds []marshal.EventKind
 		for e := range late {
 			kinds = append(kinds, e.Kind)
@@ -66,12 +66,12 @@ func TestEventsArriveInOrderFromSubscriptionUntilTerminate(t *testing.T) {
 		for range c.Events(context.Background()) {
 			t.Error("got an event from a terminated consumer")
 		}
-		assert.Empty(t, before.of(marshal.MemberLeft))
+		assert.Empty(t, before.Of(marshal.MemberLeft))
 		m.Terminate()
-		<-before.done
-		left := before.wait(t, marshal.MemberLeft)
+		<-before.Done
+		left := before.Wait(t, marshal.MemberLeft)
 		assert.Equal(t, "a", left.Client)
-		all := before.of()
+		all := before.Of()
 		assert.True(t, slices.IsSortedFunc(all, func(a, b marshal.Event) int { return a.Time.Compare(b.Time) }))
 		assert.Equal(t, marshal.MemberLeft, all[len(all)-1].Kind)
 		for range m.Events(context.Background()) {
@@ -85,11 +85,11 @@ func TestClaimReleasedEventsFollowTerminateWithoutRelease(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
 		c, events := b.listenedConsumer(t, m, marshal.ConsumerOptions{}, "t")
-		eventually(t, "claims", func() bool { return len(events.of(marshal.ClaimStarted)) == 4 })
+		eventually(t, "claims", func() bool { return len(events.Of(marshal.ClaimStarted)) == 4 })
 		require.True(t, c.Terminate(false))
-		<-events.done
-		assert.Len(t, events.of(marshal.ClaimReleased), 4)
-		assert.Empty(t, events.of(marshal.ClaimLost))
+		<-events.Done
+		assert.Len(t, events.Of(marshal.ClaimReleased), 4)
+		assert.Empty(t, events.Of(marshal.ClaimLost))
 	})
 }
 
@@ -101,10 +101,10 @@ func TestThousandClaimsEmitThousandEventsButFewLogLines(t *testing.T) {
 		m := b.marshaler("a", marshal.WithLogger(log))
 		events := listen(t, m)
 		b.consumer(m, marshal.ConsumerOptions{}, "wide")
-		eventually(t, "claims", func() bool { return len(events.of(marshal.ClaimStarted)) == 1000 })
+		eventually(t, "claims", func() bool { return len(events.Of(marshal.ClaimStarted)) == 1000 })
 		eventually(t, "a log line about the claims", func() bool { return seen.Has("info", "holds wide [1000 partitions]") })
 		assert.Less(t, len(seen.Lines()), 20)
-		for _, e := range events.of() {
+		for _, e := range events.Of() {
 			assert.Zero(t, e.Missed)
 		}
 	})
@@ -120,28 +120,28 @@ func TestEventsReportMembershipChanges(t *testing.T) {
 		eventually(t, "claims, before b can take the topic", func() bool { return claimCount(m) == 4 })
 		m2 := b.marshaler("b")
 		c2 := b.consumer(m2, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
-		assert.Equal(t, "b", events.wait(t, marshal.MemberJoined).Client)
-		mixed := events.wait(t, marshal.MixedClaims)
+		assert.Equal(t, "b", events.Wait(t, marshal.MemberJoined).Client)
+		mixed := events.Wait(t, marshal.MixedClaims)
 		assert.Equal(t, []any{"t", int32(-1), "b"}, []any{mixed.Topic, mixed.Partition, mixed.Client})
 		c2.Terminate(true)
 		c2 = b.consumer(m2, marshal.ConsumerOptions{}, "t")
-		events.wait(t, marshal.ClaimDraining)
-		assert.Contains(t, events.wait(t, marshal.ClaimReleased).Text, "was handed over to b (")
+		events.Wait(t, marshal.ClaimDraining)
+		assert.Contains(t, events.Wait(t, marshal.ClaimReleased).Text, "was handed over to b (")
 		eventually(t, "b to claim the partitions that it will keep", func() bool { return claimCount(m2) == 2 })
 		c2.Terminate(false)
 		m2.Terminate()
-		parked := events.wait(t, marshal.MemberParked)
+		parked := events.Wait(t, marshal.MemberParked)
 		assert.Equal(t, "b", parked.Client)
 		assert.Len(t, parked.Instance, 8)
 		m3 := b.marshaler("c")
-		b.crash(m3)
-		evicted := events.wait(t, marshal.MemberEvicted)
+		b.Crash(m3)
+		evicted := events.Wait(t, marshal.MemberEvicted)
 		assert.Equal(t, "c", evicted.Client)
 		assert.Contains(t, evicted.Text, "did not renew its lease")
 		b.marshaler("d").Terminate()
-		assert.Equal(t, "d", events.wait(t, marshal.MemberLeft).Client)
-		assert.Empty(t, own.of(marshal.MemberJoined, marshal.MemberEvicted, marshal.MemberLeft, marshal.MemberParked), "a consumer must get no events about other members")
-		own.wait(t, marshal.MixedClaims)
+		assert.Equal(t, "d", events.Wait(t, marshal.MemberLeft).Client)
+		assert.Empty(t, own.Of(marshal.MemberJoined, marshal.MemberEvicted, marshal.MemberLeft, marshal.MemberParked), "a consumer must get no events about other members")
+		own.Wait(t, marshal.MixedClaims)
 	})
 }
 
@@ -150,23 +150,23 @@ func TestEventsReportSuspensionAndEviction(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a", marshal.WithLease(time.Second, 0))
 		_, own := b.listenedConsumer(t, m, marshal.ConsumerOptions{}, "t")
-		eventually(t, "claims", func() bool { return len(own.of(marshal.ClaimStarted)) == 4 })
+		eventually(t, "claims", func() bool { return len(own.Of(marshal.ClaimStarted)) == 4 })
 		b.marshaler("b", unhurried) // Member b evicts member a.
 		f := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.Cut})
-		suspended := own.wait(t, marshal.HandOutSuspended)
+		suspended := own.Wait(t, marshal.HandOutSuspended)
 		assert.Equal(t, "a", suspended.Client)
 		assert.Regexp(t, `no heartbeat came back from __marshal/\d+ to renew the 1s lease.*WithLease`, suspended.Text)
-		evicted := own.wait(t, marshal.MemberEvicted)
+		evicted := own.Wait(t, marshal.MemberEvicted)
 		assert.Contains(t, evicted.Text, "evicted by b (")
-		eventually(t, "a ClaimLost event for each claim", func() bool { return len(own.of(marshal.ClaimLost)) >= 4 })
-		lost := own.of(marshal.ClaimLost)
+		eventually(t, "a ClaimLost event for each claim", func() bool { return len(own.Of(marshal.ClaimLost)) >= 4 })
+		lost := own.Of(marshal.ClaimLost)
 		require.Len(t, lost, 4)
 		assert.ErrorIs(t, lost[0].Err, marshal.ErrClaimLost)
 		assert.ErrorContains(t, lost[0].Err, "evicted by b (")
 		assert.Contains(t, lost[0].Text, fmt.Sprintf("claim of t/%d lost: ", lost[0].Partition))
 		f.Remove()
-		own.wait(t, marshal.HandOutResumed)
-		assert.Equal(t, "a", own.wait(t, marshal.MemberJoined).Client, "the member must rejoin")
+		own.Wait(t, marshal.HandOutResumed)
+		assert.Equal(t, "a", own.Wait(t, marshal.MemberJoined).Client, "the member must rejoin")
 	})
 }
 
@@ -177,12 +177,12 @@ func TestTopicChangedEventsReportCreationGrowthAndDeletion(t *testing.T) {
 		events := listen(t, m)
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		own := listen(t, c)
-		assert.Equal(t, "topic t does not exist; checking again every 100ms", events.wait(t, marshal.TopicChanged).Text)
+		assert.Equal(t, "topic t does not exist; checking again every 100ms", events.Wait(t, marshal.TopicChanged).Text)
 		require.NoError(t, b.CreateTopic("t", 2, nil))
 		awaitEvent := func(text string) {
 			t.Helper()
 			eventually(t, text, func() bool {
-				return slices.ContainsFunc(own.of(marshal.TopicChanged), func(e marshal.Event) bool { return e.Topic == "t" && e.Partition == -1 && e.Text == text })
+				return slices.ContainsFunc(own.Of(marshal.TopicChanged), func(e marshal.Event) bool { return e.Topic == "t" && e.Partition == -1 && e.Text == text })
 			})
 		}
 		awaitEvent("topic t now exists, with 2 partitions")
@@ -202,12 +202,12 @@ func TestEventsReportAStallAndADrainTimeout(t *testing.T) {
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{MaxInFlight: 20, CommitInterval: 20 * time.Millisecond, DrainTimeout: 50 * time.Millisecond}, "t")
 		own := listen(t, c)
-		fetchUncommitted(t, c, 20) // The application then stops reading.
-		stalled := own.wait(t, marshal.ClaimStalled)
+		testenv.FetchUncommitted(t, c, 20) // The application then stops reading.
+		stalled := own.Wait(t, marshal.ClaimStalled)
 		assert.ErrorIs(t, stalled.Err, marshal.ErrStalled)
 		assert.Equal(t, []any{"t", int32(0)}, []any{stalled.Topic, stalled.Partition})
 		require.True(t, c.Terminate(true))
-		cut := own.wait(t, marshal.DrainCut)
+		cut := own.Wait(t, marshal.DrainCut)
 		assert.Contains(t, cut.Text, "handing t/0 over with 20 messages uncommitted")
 		assert.Positive(t, cut.Token)
 	})
@@ -219,7 +219,7 @@ func TestPartitionFailedEventReportsACorruptBatch(t *testing.T) {
 		b.ProduceNumbered("t", 4, 0, 10)
 		defer b.OnBatch("t", 2, testenv.ChangeBatchAt(0, func(b []byte) []byte { b[len(b)-1] ^= 1; return b }))()
 		_, own := b.listenedConsumer(t, b.marshaler("a"), marshal.ConsumerOptions{}, "t")
-		e := own.wait(t, marshal.PartitionFailed)
+		e := own.Wait(t, marshal.PartitionFailed)
 		assert.Equal(t, []any{"t", int32(2), int64(0)}, []any{e.Topic, e.Partition, e.Offset})
 		var failure *marshal.PartitionError
 		require.ErrorAs(t, e.Err, &failure)
@@ -237,7 +237,7 @@ func TestTroubleEventsReportUnreachableBrokers(t *testing.T) {
 		awaitEvent := func(text string) {
 			t.Helper()
 			eventually(t, text, func() bool {
-				return slices.ContainsFunc(events.of(marshal.Trouble), func(e marshal.Event) bool {
+				return slices.ContainsFunc(events.Of(marshal.Trouble), func(e marshal.Event) bool {
 					return e.Err != nil && len(e.Text) > len(text) && e.Text[:len(text)] == text
 				})
 			})
@@ -259,7 +259,7 @@ func TestOffsetChangedEventNamesTheOffsetAndTheClient(t *testing.T) {
 		eventually(t, "a claim", func() bool { return claimCount(m) == 1 })
 		own := listen(t, c)
 		require.NoError(t, b.marshaler("tool").Seek(within(t, patience), "t", 0, 4))
-		e := own.wait(t, marshal.OffsetChanged)
+		e := own.Wait(t, marshal.OffsetChanged)
 		assert.Equal(t, []any{"t", int32(0), int64(4), "tool", testGroup}, []any{e.Topic, e.Partition, e.Offset, e.Client, e.Group})
 		assert.Len(t, e.Instance, 8)
 	})
@@ -275,7 +275,7 @@ func TestOffsetChangedEventForEachPartitionOfAWholeTopic(t *testing.T) {
 		eventually(t, "the claim", func() bool { return len(c.Stats().Partitions) == 3 })
 		own := listen(t, c)
 		require.NoError(t, b.consumer(b.marshaler("tool"), marshal.ConsumerOptions{ClaimEntireTopic: true}, "t").SeekTime(within(t, patience), "t", time.Now().Add(time.Hour)))
-		eventually(t, "an OffsetChanged event for each partition", func() bool { return len(own.of(marshal.OffsetChanged)) == 3 })
+		eventually(t, "an OffsetChanged event for each partition", func() bool { return len(own.Of(marshal.OffsetChanged)) == 3 })
 	})
 }
 
@@ -285,13 +285,13 @@ func TestClaimResumedEventFollowsACancelledDrain(t *testing.T) {
 		b.ProduceNumbered("t", 4, 0, 10)
 		c1 := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{DrainTimeout: time.Minute, MaxInFlight: 1}, "t")
 		own := listen(t, c1)
-		held := fetchUncommitted(t, c1, 4)
+		held := testenv.FetchUncommitted(t, c1, 4)
 		c2 := b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t")
-		eventually(t, "two claims to start draining", func() bool { return len(own.of(marshal.ClaimDraining)) == 2 })
+		eventually(t, "two claims to start draining", func() bool { return len(own.Of(marshal.ClaimDraining)) == 2 })
 		assert.True(t, c2.Terminate(true))
-		eventually(t, "both claims to resume", func() bool { return len(own.of(marshal.ClaimResumed)) == 2 })
-		assert.Empty(t, own.of(marshal.ClaimReleased, marshal.ClaimLost))
-		for _, e := range own.of(marshal.ClaimResumed) {
+		eventually(t, "both claims to resume", func() bool { return len(own.Of(marshal.ClaimResumed)) == 2 })
+		assert.Empty(t, own.Of(marshal.ClaimReleased, marshal.ClaimLost))
+		for _, e := range own.Of(marshal.ClaimResumed) {
 			assert.Equal(t, held[0].Topic, e.Topic)
 			assert.Positive(t, e.Token)
 		}
@@ -308,13 +308,13 @@ func TestClaimGivenUpEventReportsAStalledPartition(t *testing.T) {
 		m := b.marshaler("a")
 		c := b.consumer(m, stallOptions, "t")
 		own := listen(t, c)
-		fetchUncommitted(t, c, 1)
+		testenv.FetchUncommitted(t, c, 1)
 		k := collect(t, b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t"))
-		e := own.wait(t, marshal.ClaimGivenUp)
+		e := own.Wait(t, marshal.ClaimGivenUp)
 		assert.Equal(t, []any{"t", int32(0)}, []any{e.Topic, e.Partition})
-		eventually(t, "the second member to read all messages", func() bool { return k.count() == 10 })
-		own.wait(t, marshal.ClaimReleased)
-		assert.Empty(t, own.of(marshal.ClaimLost), "a claim that is given up is released, not lost")
+		eventually(t, "the second member to read all messages", func() bool { return k.Count() == 10 })
+		own.Wait(t, marshal.ClaimReleased)
+		assert.Empty(t, own.Of(marshal.ClaimLost), "a claim that is given up is released, not lost")
 	})
 }
 
@@ -323,11 +323,11 @@ func TestHistoryDiffersEventReportsRecreatedCoordinationTopic(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
 		_, own := b.listenedConsumer(t, m, marshal.ConsumerOptions{}, "t")
-		eventually(t, "claims", func() bool { return len(own.of(marshal.ClaimStarted)) == 4 })
+		eventually(t, "claims", func() bool { return len(own.Of(marshal.ClaimStarted)) == 4 })
 		require.NoError(t, b.RecreateTopic(marshal.MarshalTopic, 32, nil))
-		own.wait(t, marshal.HistoryDiffers)
-		eventually(t, "a ClaimLost event for each claim", func() bool { return len(own.of(marshal.ClaimLost)) == 4 })
-		eventually(t, "new claims", func() bool { return len(own.of(marshal.ClaimStarted)) == 8 })
+		own.Wait(t, marshal.HistoryDiffers)
+		eventually(t, "a ClaimLost event for each claim", func() bool { return len(own.Of(marshal.ClaimLost)) == 4 })
+		eventually(t, "new claims", func() bool { return len(own.Of(marshal.ClaimStarted)) == 8 })
 	})
 }
 
@@ -336,13 +336,13 @@ func TestUpgradeNeededEventEndsAllClaims(t *testing.T) {
 		b := newEnv(t, "t")
 		m := b.marshaler("a")
 		c, own := b.listenedConsumer(t, m, marshal.ConsumerOptions{}, "t")
-		eventually(t, "claims", func() bool { return len(own.of(marshal.ClaimStarted)) == 4 })
+		eventually(t, "claims", func() bool { return len(own.Of(marshal.ClaimStarted)) == 4 })
 		joins := lease.Record{Kind: lease.KindJoin, Instance: lease.InstanceID{9}, Seq: 1, Version: 2, Join: lease.Join{Client: "new", TTL: time.Second, MaxVersion: 3}}
 		newer := lease.Record{Kind: lease.KindHeartbeat, Instance: lease.InstanceID{9}, Seq: 2, Version: 3}
 		b.AppendRecords(wire.AppendRecord(nil, &joins), wire.AppendRecord(nil, &newer))
-		e := own.wait(t, marshal.UpgradeNeeded)
+		e := own.Wait(t, marshal.UpgradeNeeded)
 		assert.ErrorIs(t, e.Err, marshal.ErrUpgradeNeeded)
-		eventually(t, "a ClaimLost event for each claim", func() bool { return len(own.of(marshal.ClaimLost)) == 4 })
+		eventually(t, "a ClaimLost event for each claim", func() bool { return len(own.Of(marshal.ClaimLost)) == 4 })
 		assert.ErrorIs(t, m.Healthy(), marshal.ErrUpgradeNeeded)
 		assert.ErrorIs(t, c.Healthy(), marshal.ErrUpgradeNeeded)
 	})
@@ -356,9 +356,9 @@ func TestClientIDInUseEventIsSentForEachProcessWithTheSameID(t *testing.T) {
 			other := b.NewFakeMember(id + 1)
 			other.TTL = lease.MaxTTL
 			other.Join("a")
-			heard.waitText(t, marshal.ClientIDInUse, other.ID.String())
+			heard.WaitText(t, marshal.ClientIDInUse, other.ID.String())
 		}
-		assert.Len(t, heard.of(marshal.ClientIDInUse), 3)
+		assert.Len(t, heard.Of(marshal.ClientIDInUse), 3)
 	})
 }
 
@@ -370,8 +370,8 @@ func TestEachMemberThatDisagreesOnClaimEntireTopicIsReported(t *testing.T) {
 		heard := listen(t, m)
 		for _, client := range []string{"second", "third"} {
 			b.consumer(b.marshaler(client, unhurried), marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
-			heard.waitText(t, marshal.MixedClaims, client)
+			heard.WaitText(t, marshal.MixedClaims, client)
 		}
-		assert.Len(t, heard.of(marshal.MixedClaims), 2)
+		assert.Len(t, heard.Of(marshal.MixedClaims), 2)
 	})
 }

@@ -99,7 +99,7 @@ func (b *testEnv) awaitCheckpoint(end int64) {
 
 // kill simulates a worker's crash: it disconnects the worker permanently and closes it.
 func (b *testEnv) kill(w *runWorker) {
-	b.crash(w.m)
+	b.Crash(w.m)
 	_ = w.m.Close(within(b.t, 10*time.Millisecond))
 }
 

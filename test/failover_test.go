@@ -130,8 +130,8 @@ func TestFailoverResumesAtTheMirroredOffset(t *testing.T) {
 			assert.NoError(t, c.Healthy())
 			assert.Equal(t, 1, logs.Count("warning", `now using cluster "B" instead of "A"`))
 			assert.Zero(t, logs.Count("error", ""))
-			assert.Len(t, events.of(marshal.HistoryDiffers), 1)
-			assert.Empty(t, events.of(marshal.TopicChanged))
+			assert.Len(t, events.Of(marshal.HistoryDiffers), 1)
+			assert.Empty(t, events.Of(marshal.TopicChanged))
 		})
 	}
 }
@@ -148,7 +148,7 @@ func TestFailoverNeedsNoResponseFromTheLostCluster(t *testing.T) {
 		f.CopyOffsets(f.name.B, testGroup, -500)
 		f.name.MoveName(f.name.B)
 		time.Sleep(time.Minute)
-		assert.Equal(t, slices.Concat(upTo(600), upTo(700)[100:]), k.offsets("t", 0))
+		assert.Equal(t, slices.Concat(upTo(600), upTo(700)[100:]), k.Offsets("t", 0))
 		assert.NoError(t, m.Healthy())
 	})
 }
@@ -178,7 +178,7 @@ func TestFailoverWorksWhicheverMirrorBrokersTheDNSNamesResolveTo(t *testing.T) {
 			}
 			time.Sleep(moveTime)
 			for p := range int32(partitions) {
-				assert.Equal(t, upTo(20), k.offsets("t", p), "partition %d", p)
+				assert.Equal(t, upTo(20), k.Offsets("t", p), "partition %d", p)
 			}
 			assert.NoError(t, c.Healthy())
 		})
@@ -272,7 +272,7 @@ func TestCallsThatWaitDuringAFailoverChangeNothingOnTheMirror(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		k := collect(t, f.consumer(m, marshal.ConsumerOptions{}, "t"))
 		f.mirror.WaitCommitted("t", 0, 700)
-		assert.Equal(t, upTo(700)[10:], k.offsets("t", 0))
+		assert.Equal(t, upTo(700)[10:], k.Offsets("t", 0))
 	})
 }
 
@@ -349,8 +349,8 @@ func TestFailoverReloadsTopicsFromTheMirror(t *testing.T) {
 		f.name.MoveName(f.name.B)
 		time.Sleep(moveTime)
 		assert.Equal(t, []string{"t", "t.mirror"}, c.Topics())
-		assert.Equal(t, upTo(700)[100:], k.offsets("t", 0))
-		assert.Equal(t, upTo(3), k.offsets("t", 1))
+		assert.Equal(t, upTo(700)[100:], k.Offsets("t", 0))
+		assert.Equal(t, upTo(3), k.Offsets("t", 1))
 		assert.NoError(t, c.Healthy())
 	})
 }
@@ -364,10 +364,10 @@ func TestFailoverRefusesACompactedCoordinationTopic(t *testing.T) {
 		f.WaitCommitted("t", 0, 600)
 		f.failOver()
 		assert.ErrorContains(t, c.Healthy(), "cleanup.policy")
-		assert.Equal(t, 600, k.count())
+		assert.Equal(t, 600, k.Count())
 		require.NoError(t, f.mirror.DeleteTopic(marshal.MarshalTopic))
 		f.mirror.WaitCommitted("t", 0, 700)
-		assert.Equal(t, 1200, k.count())
+		assert.Equal(t, 1200, k.Count())
 	})
 }
 

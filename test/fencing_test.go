@@ -24,10 +24,10 @@ func TestCommitMessagesFailsForAnOwnerEvictedWhileFrozen(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 1)
 		c := b.consumer(b.marshaler("p"), marshal.ConsumerOptions{}, "t")
-		msg := fetchUncommitted(t, c, 1)[0]
+		msg := testenv.FetchUncommitted(t, c, 1)[0]
 		frozen := b.Faults().Add(testutil.Fault{Client: "p", Do: testutil.Freeze})
 		k := collect(t, b.consumer(b.marshaler("q", unhurried), marshal.ConsumerOptions{}, "t"))
-		eventually(t, "the new owner to get the message", func() bool { return k.count() == 1 })
+		eventually(t, "the new owner to get the message", func() bool { return k.Count() == 1 })
 		frozen.Remove()
 		assert.ErrorIs(t, c.CommitMessages(within(t, patience), msg), marshal.ErrClaimLost)
 		assert.ErrorIs(t, msg.Commit(), marshal.ErrClaimLost)
@@ -154,11 +154,11 @@ func TestSkewedRecordTimestampsDoNotAffectLeases(t *testing.T) {
 				a.Heartbeat()
 				require.Equal(t, epoch, partitionState(q, "t", 0).Epoch)
 			}
-			eventually(t, "the new owner to read the messages", func() bool { return k.count() == 10 })
+			eventually(t, "the new owner to read the messages", func() bool { return k.Count() == 10 })
 			assert.GreaterOrEqual(t, time.Since(renewed), a.TTL, "the eviction must wait for a full lease on the evicting member's clock")
 			assert.Less(t, time.Since(renewed), a.TTL+2*time.Second)
-			events.wait(t, marshal.MemberEvicted)
-			assert.Len(t, events.of(marshal.MemberEvicted), 1)
+			events.Wait(t, marshal.MemberEvicted)
+			assert.Len(t, events.Of(marshal.MemberEvicted), 1)
 		})
 	}
 }

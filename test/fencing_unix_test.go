@@ -44,7 +44,7 @@ func TestSuspendedOwnerDeliversNothingAfterResuming(t *testing.T) {
 				assert.GreaterOrEqual(t, next, lowest, "the committed offset must not decrease")
 				lowest = next
 			}
-			eventually(t, "the new owner to read the remaining messages", func() bool { assertOffsetNotLower(); return slices.Contains(k.offsets("t", 0), 499) })
+			eventually(t, "the new owner to read the remaining messages", func() bool { assertOffsetNotLower(); return slices.Contains(k.Offsets("t", 0), 499) })
 
 			resumed := testutil.Now()
 			x.signal(syscall.SIGCONT)
@@ -56,7 +56,7 @@ func TestSuspendedOwnerDeliversNothingAfterResuming(t *testing.T) {
 			x.signal(syscall.SIGTERM)
 			require.NoError(t, x.Wait(within(t, patience)))
 
-			stale := slices.DeleteFunc(x.recorded().Handouts, func(h testutil.Handout) bool { return h.Before < resumed || h.Token > k.token("t", 0) })
+			stale := slices.DeleteFunc(x.recorded().Handouts, func(h testutil.Handout) bool { return h.Before < resumed || h.Token > k.Token("t", 0) })
 			assert.LessOrEqual(t, len(stale), offered, "delivered after the resume: %v", stale)
 		})
 	}
@@ -78,7 +78,7 @@ func TestReleaseByFormerOwnerFreesNothing(t *testing.T) {
 			q := b.marshaler(next, unhurried)
 			kq := collect(t, b.consumer(q, marshal.ConsumerOptions{}, "t"))
 			b.ProduceNumbered("t", 1, 99, 1)
-			eventually(t, "the new owner to read all messages", func() bool { n := len(kq.offsets("t", 0)); return n > 0 && kq.offsets("t", 0)[n-1] == 99 })
+			eventually(t, "the new owner to read all messages", func() bool { n := len(kq.Offsets("t", 0)); return n > 0 && kq.Offsets("t", 0)[n-1] == 99 })
 			r := b.marshaler("r", unhurried)
 			kr := collect(t, b.consumer(r, marshal.ConsumerOptions{GreedyClaims: true}, "t")) // This member would claim a free partition at once.
 			eventually(t, "the third member to join", func() bool { return memberCount(r) == 2 })
@@ -92,10 +92,10 @@ func TestReleaseByFormerOwnerFreesNothing(t *testing.T) {
 			ends := slices.DeleteFunc(x.recorded().Holdings, func(h testutil.Holding) bool { return !h.Over })
 			assert.Len(t, ends, 1, "the lost claim must not also be released")
 			b.ProduceNumbered("t", 1, 100, 20)
-			eventually(t, "the new owner to read the new messages", func() bool { n := len(kq.offsets("t", 0)); return kq.offsets("t", 0)[n-1] == 119 })
+			eventually(t, "the new owner to read the new messages", func() bool { n := len(kq.Offsets("t", 0)); return kq.Offsets("t", 0)[n-1] == 119 })
 			now := partitionState(q, "t", 0)
 			assert.Equal(t, []any{held.Instance, held.Epoch}, []any{now.Instance, now.Epoch}, "the new owner must keep its claim")
-			assert.Zero(t, kr.count(), "the third member must get no messages")
+			assert.Zero(t, kr.Count(), "the third member must get no messages")
 		})
 	}
 }

@@ -64,8 +64,8 @@ func TestLastingFetchFailuresAreReported(t *testing.T) {
 			require.Less(t, consumer.Stats().Fetches, int64(60))
 
 			repaired.Store(true)
-			eventually(t, "recovery", func() bool { return k.count() >= 100 && consumer.Healthy() == nil })
-			require.Equal(t, upTo(100), k.offsets("t", 0))
+			eventually(t, "recovery", func() bool { return k.Count() >= 100 && consumer.Healthy() == nil })
+			require.Equal(t, upTo(100), k.Offsets("t", 0))
 		})
 	}
 }
@@ -98,7 +98,7 @@ func TestBriefOutOfRangeDoesNotResetTheOffset(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := newSinglePartition(t)
 		k := collect(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxWait: 50 * time.Millisecond}, "t"))
-		eventually(t, "the backlog", func() bool { return k.count() == 100 })
+		eventually(t, "the backlog", func() bool { return k.Count() == 100 })
 		var fetches atomic.Int32
 		b.Kfake().ControlKey(int16(kmsg.ListOffsets), func(req kmsg.Request) (kmsg.Response, error, bool) {
 			b.Kfake().KeepControl()
@@ -113,8 +113,8 @@ func TestBriefOutOfRangeDoesNotResetTheOffset(t *testing.T) {
 		})
 		eventually(t, "the errors to end", func() bool { return fetches.Load() > 3 })
 		b.ProduceNumbered("t", 1, 100, 1)
-		eventually(t, "the next message", func() bool { return k.count() > 100 })
-		require.Equal(t, upTo(101), k.offsets("t", 0))
+		eventually(t, "the next message", func() bool { return k.Count() > 100 })
+		require.Equal(t, upTo(101), k.Offsets("t", 0))
 	})
 }
 
@@ -128,11 +128,11 @@ func TestLeaderChangeDoesNotWaitForTimers(t *testing.T) {
 			b := newSinglePartition(t, testutil.WithBrokers(9))
 			k := collect(t, b.consumer(b.marshaler("a"), options, "t"))
 			for i := range 12 {
-				eventually(t, "a message from the new leader", func() bool { return k.count() == 100+i })
+				eventually(t, "a message from the new leader", func() bool { return k.Count() == 100+i })
 				require.NoError(t, b.Kfake().MoveTopicPartition("t", 0, int32(i%9)))
 				b.ProduceNumbered("t", 1, 100+i, 1)
 			}
-			require.Equal(t, upTo(111), k.offsets("t", 0)[:111])
+			require.Equal(t, upTo(111), k.Offsets("t", 0)[:111])
 		})
 	}
 }
@@ -169,7 +169,7 @@ func TestSlowDialOpensNoSpareConnections(t *testing.T) {
 		b.Faults().Add(testutil.Fault{Keys: []kmsg.Key{kmsg.ApiVersions}, Do: testutil.DelayAnswers, Delay: 600 * time.Millisecond, Count: 1})
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t")
 		k := collect(t, c)
-		eventually(t, "the backlog", func() bool { return k.count() == 100 })
+		eventually(t, "the backlog", func() bool { return k.Count() == 100 })
 		require.EqualValues(t, 1, c.Stats().Dials)
 	})
 }

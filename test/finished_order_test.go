@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -108,9 +109,9 @@ func TestDroppedFinishedRangesDoNotReturnAfterACrash(t *testing.T) {
 			heal := doubt(a.testEnv)
 			m, options := a.marshaler("b"), withRanges(false)
 			options.CommitInterval = time.Minute
-			repeated := fetchUncommitted(t, a.consumer(m, options, "t"), 2)
+			repeated := testenv.FetchUncommitted(t, a.consumer(m, options, "t"), 2)
 			require.EqualValues(t, 3, repeated[1].Offset)
-			a.crash(m)
+			a.Crash(m)
 			heal()
 			assert.Equal(t, upTo(10)[2:], a.remaining(a.nextOwner("c", false)))
 			a.Faults().Clear() // lets member b terminate
@@ -134,9 +135,9 @@ func TestRedeliveryWaitsUntilDiscardingFinishedRangesIsDurable(t *testing.T) {
 		fault := a.Faults().Add(testutil.Fault{Client: "b", Keys: testutil.Writes, Do: testutil.Freeze})
 		frozen.Store(true)
 		require.NoError(t, fault.Wait(within(t, patience), 1))
-		assert.Zero(t, read.count())
+		assert.Zero(t, read.Count())
 		fault.Remove()
-		eventually(t, "the redelivery", func() bool { return slices.Equal(read.offsets("t", 0), upTo(10)[2:]) })
+		eventually(t, "the redelivery", func() bool { return slices.Equal(read.Offsets("t", 0), upTo(10)[2:]) })
 	})
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -87,7 +88,7 @@ func (n *followerEnv) redirectCount() (count int) {
 	return count
 }
 
-func (n *followerEnv) read(t *testing.T, rack string) (*marshal.Consumer, *collector) {
+func (n *followerEnv) read(t *testing.T, rack string) (*marshal.Consumer, *testenv.Collector) {
 	config := n.Config("a")
 	config.RackID = rack
 	c := n.consumer(n.marshaler("a", marshal.WithSaramaConfig(config)), marshal.ConsumerOptions{MaxWait: 20 * time.Millisecond, RetryBackoffMax: 50 * time.Millisecond}, "t")
@@ -124,15 +125,15 @@ func TestFollowerFetchUsesThePreferredReadReplica(t *testing.T) {
 		n := newFollowerEnv(t)
 		n.ProduceNumbered("t", 1, 0, 10)
 		_, k := n.read(t, "here")
-		eventually(t, "all messages", func() bool { return len(k.offsets("t", 0)) == 10 })
+		eventually(t, "all messages", func() bool { return len(k.Offsets("t", 0)) == 10 })
 		n.set(func() { assert.Equal(t, map[string]bool{"here": true}, n.racks) })
 		before, from := n.fetches(n.leader), n.fetches(n.replica)
 		require.Positive(t, from)
 		n.ProduceNumbered("t", 1, 10, 10)
-		eventually(t, "the new messages", func() bool { return len(k.offsets("t", 0)) == 20 })
+		eventually(t, "the new messages", func() bool { return len(k.Offsets("t", 0)) == 20 })
 		eventually(t, "more fetches from the replica", func() bool { return n.fetches(n.replica) >= from+5 })
 		assert.Equal(t, before, n.fetches(n.leader), "the leader must get no more fetches")
-		assert.Equal(t, upTo(20), k.offsets("t", 0))
+		assert.Equal(t, upTo(20), k.Offsets("t", 0))
 	})
 }
 
@@ -141,7 +142,7 @@ func TestConsumerWithoutARackFetchesFromTheLeader(t *testing.T) {
 		n := newFollowerEnv(t)
 		n.ProduceNumbered("t", 1, 0, 10)
 		_, k := n.read(t, "")
-		eventually(t, "all messages", func() bool { return len(k.offsets("t", 0)) == 10 })
+		eventually(t, "all messages", func() bool { return len(k.Offsets("t", 0)) == 10 })
 		assert.Zero(t, n.fetches(n.replica))
 	})
 }
@@ -155,8 +156,8 @@ func TestFollowerFetchFallsBackToTheLeaderAfterErrors(t *testing.T) {
 			n.ProduceNumbered("t", 1, 0, 10)
 			n.replicaError = code
 			_, k := n.read(t, "here")
-			eventually(t, name+": all messages", func() bool { return len(k.offsets("t", 0)) == 10 })
-			assert.Equal(t, upTo(10), k.offsets("t", 0), "%s: the offset must not be reset", name)
+			eventually(t, name+": all messages", func() bool { return len(k.Offsets("t", 0)) == 10 })
+			assert.Equal(t, upTo(10), k.Offsets("t", 0), "%s: the offset must not be reset", name)
 			assert.Equal(t, maxFollowerFailures, n.redirectCount(), name)
 		}
 	})
@@ -170,12 +171,12 @@ func TestFollowerFetchFallsBackToTheLeaderIfReplicaIsGone(t *testing.T) {
 		_, k := n.read(t, "here")
 		eventually(t, "another fetch from the leader", func() bool { return n.redirectCount() >= 2 })
 		n.set(func() { n.preferred = n.replica })
-		eventually(t, "all messages", func() bool { return len(k.offsets("t", 0)) == 10 })
+		eventually(t, "all messages", func() bool { return len(k.Offsets("t", 0)) == 10 })
 		n.set(func() { n.preferred = -1 })
 		require.NoError(t, n.StopBroker(n.replica))
 		n.ProduceNumbered("t", 1, 10, 10)
-		eventually(t, "the new messages, with the replica stopped", func() bool { return len(k.offsets("t", 0)) == 20 })
-		assert.Equal(t, upTo(20), k.offsets("t", 0))
+		eventually(t, "the new messages, with the replica stopped", func() bool { return len(k.Offsets("t", 0)) == 20 })
+		assert.Equal(t, upTo(20), k.Offsets("t", 0))
 	})
 }
 
@@ -187,7 +188,7 @@ func TestLaggingFollowerIsAbandoned(t *testing.T) {
 			return n.Kfake().CurrentNode() == n.replica // The replica's copy of the partition is still empty.
 		})
 		_, k := n.read(t, "here")
-		eventually(t, "messages from the leader", func() bool { return k.count() == 10 })
+		eventually(t, "messages from the leader", func() bool { return k.Count() == 10 })
 		require.Less(t, n.redirectCount(), 10)
 	})
 }

@@ -81,7 +81,7 @@ type hostileEnv struct {
 	events   *eventRecorder
 	log      *testenv.Logs
 	ca       *marshal.Consumer // m's consumer
-	a, b     *collector
+	a, b     *testenv.Collector
 	filled   int
 }
 
@@ -120,9 +120,9 @@ func (x *hostileEnv) assertUnharmed() {
 	x.t.Helper()
 	x.work()
 	for p := range int32(4) {
-		assert.Equal(x.t, upTo(int64(x.filled)), slices.Concat(x.a.offsets("t", p), x.b.offsets("t", p)))
+		assert.Equal(x.t, upTo(int64(x.filled)), slices.Concat(x.a.Offsets("t", p), x.b.Offsets("t", p)))
 	}
-	assert.Empty(x.t, x.events.of(marshal.ClaimLost, marshal.ClaimReleased, marshal.HandOutSuspended, marshal.MemberEvicted, marshal.MemberLeft, marshal.HistoryDiffers))
+	assert.Empty(x.t, x.events.Of(marshal.ClaimLost, marshal.ClaimReleased, marshal.HandOutSuspended, marshal.MemberEvicted, marshal.MemberLeft, marshal.HistoryDiffers))
 	late := x.marshaler("late")
 	eventually(x.t, "the new member to have the same world state", func() bool {
 		s, u := x.m.State(), late.State()
@@ -134,7 +134,7 @@ func (x *hostileEnv) assertUnharmed() {
 func (x *hostileEnv) awaitForeign(n int64) {
 	x.t.Helper()
 	eventually(x.t, "both members to count all foreign records", func() bool { return x.m.State().Foreign == n && x.other.State().Foreign == n })
-	eventually(x.t, "a ForeignRecord event", func() bool { return len(x.events.of(marshal.ForeignRecord)) > 0 })
+	eventually(x.t, "a ForeignRecord event", func() bool { return len(x.events.Of(marshal.ForeignRecord)) > 0 })
 	assertForeignRecordsLoggedOnce(x.t, x.log)
 }
 

@@ -25,7 +25,7 @@ func TestHealthyReturnsNilAndThenErrTerminated(t *testing.T) {
 		m := b.marshaler("a", unhurried)
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		k := collect(t, c)
-		eventually(t, "messages", func() bool { return k.count() == 40 })
+		eventually(t, "messages", func() bool { return k.Count() == 40 })
 		healthy(t, m)
 		healthy(t, c)
 		require.True(t, c.Terminate(true))
@@ -62,7 +62,7 @@ func TestHealthyReportsOnlyTheConsumersOwnProblems(t *testing.T) {
 		missing := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t", "late")
 		stuck := b.consumer(m, marshal.ConsumerOptions{MaxInFlight: 20, CommitInterval: 20 * time.Millisecond}, "u")
 		assert.ErrorContains(t, missing.Healthy(), "topic late does not exist", "a missing topic must be reported at once")
-		held := fetchUncommitted(t, stuck, 20)
+		held := testenv.FetchUncommitted(t, stuck, 20)
 		wait := within(t, 50*time.Millisecond)
 		_, err := stuck.FetchMessage(wait)
 		require.ErrorIs(t, err, wait.Err(), "MaxInFlight allows no further message")
@@ -95,7 +95,7 @@ func TestHealthyNamesAnUnreadablePartition(t *testing.T) {
 		assert.ErrorAs(t, m.Healthy(), &failure)
 		remove()
 		healthy(t, c)
-		eventually(t, "the remaining messages", func() bool { return k.count() == 40 })
+		eventually(t, "the remaining messages", func() bool { return k.Count() == 40 })
 	})
 }
 
@@ -110,7 +110,7 @@ func TestHealthyReportsADuplicateClientIDWhileItIsInUse(t *testing.T) {
 		m2 := b.marshaler("a")
 		eventually(t, "Healthy to report the other process", func() bool { return strings.Contains(fmt.Sprint(m.Healthy()), "another running process, a (") })
 		assert.ErrorContains(t, c.Healthy(), "uses this client ID")
-		events.wait(t, marshal.ClientIDInUse)
+		events.Wait(t, marshal.ClientIDInUse)
 		eventually(t, "a warning about the other process", func() bool { return seen.Has("warning", "another running process, a (") })
 		m2.Terminate()
 		healthy(t, m)
@@ -137,7 +137,7 @@ func TestRestartAfterTwoDeadInstancesLogsWhatItWaitsFor(t *testing.T) {
 		assert.True(t, seen.WaitFor("info", "holds nothing yet"))
 		assert.Equal(t, 1, seen.Count("info", "holds nothing yet: an earlier instance with this client ID ("))
 		eventually(t, "all claims", func() bool { return claimCount(m) == 4 })
-		assert.Empty(t, events.of(marshal.ClientIDInUse))
+		assert.Empty(t, events.Of(marshal.ClientIDInUse))
 		healthy(t, m)
 	})
 }
@@ -164,12 +164,12 @@ func TestHealthyReportsAStallUntilTheMessageIsCommitted(t *testing.T) {
 		b := newEnv(t, "t")
 		b.ProduceNumbered("t", 1, 0, 1) // a second, unread message would be another stall
 		c, own := b.listenedConsumer(t, b.marshaler("a"), marshal.ConsumerOptions{StallTimeout: 100 * time.Millisecond, CommitInterval: 20 * time.Millisecond}, "t")
-		msg := fetchUncommitted(t, c, 1)[0]
+		msg := testenv.FetchUncommitted(t, c, 1)[0]
 		eventually(t, "a stall", func() bool { // a slow first read is a stall too
 			err := c.Healthy()
 			return errors.Is(err, marshal.ErrStalled) && strings.Contains(err.Error(), "t/0 has been at offset 0 for ")
 		})
-		assert.ErrorIs(t, own.wait(t, marshal.ClaimStalled).Err, marshal.ErrStalled)
+		assert.ErrorIs(t, own.Wait(t, marshal.ClaimStalled).Err, marshal.ErrStalled)
 		require.NoError(t, msg.Commit())
 		healthy(t, c)
 	})

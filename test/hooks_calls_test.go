@@ -176,9 +176,9 @@ func TestCloseShortensTheDrainOfAHandoverThatIsUnderWay(t *testing.T) {
 			OnLost:    func(*marshal.Claim) { lost.Add(1) },
 		}}, "t")
 		events := listen(t, c)
-		fetchUncommitted(t, c, 2)
+		testenv.FetchUncommitted(t, c, 2)
 		b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t")
-		events.wait(t, marshal.ClaimDraining)
+		events.Wait(t, marshal.ClaimDraining)
 		require.NoError(t, m.Close(within(t, 10*time.Second)))
 		assert.Equal(t, []int32{2, 0}, []int32{revoked.Load(), lost.Load()})
 	})
@@ -192,13 +192,13 @@ func TestReleaseFromOnAssignedOutlastsAHandoverThatIsCalledOff(t *testing.T) {
 		events := listen(t, c)
 		loads := []*hookCall{script.expect("OnAssigned"), script.expect("OnAssigned")}
 		other := b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t")
-		moving := events.wait(t, marshal.ClaimDraining).Partition
+		moving := events.Wait(t, marshal.ClaimDraining).Partition
 		load := loads[slices.IndexFunc(loads, func(call *hookCall) bool { return call.Partition == moving })]
 		require.NoError(t, load.callInHook(t, func() error { return load.Release(load.ctx, -1) }))
 		other.Marshaler().Terminate()
-		events.wait(t, marshal.ClaimResumed)
+		events.Wait(t, marshal.ClaimResumed)
 		load.result <- nil
 		script.pass("OnRevoked")
-		assert.Equal(t, moving, events.wait(t, marshal.ClaimReleased).Partition)
+		assert.Equal(t, moving, events.Wait(t, marshal.ClaimReleased).Partition)
 	})
 }

@@ -140,8 +140,8 @@ func TestRunningClientsLeaveABrokerThatHasLostItsController(t *testing.T) {
 		e.ProduceNumbered("t", 1, 10, 10)
 		e.ProduceNumbered("u", 1, 0, 10)
 		time.Sleep(watchInterval + time.Second)
-		assert.Equal(t, upTo(20), first.offsets("t", 0))
-		assert.Equal(t, upTo(10), second.offsets("u", 0))
+		assert.Equal(t, upTo(20), first.Offsets("t", 0))
+		assert.Equal(t, upTo(10), second.Offsets("u", 0))
 		assert.EqualValues(t, 10, r.Lag())
 		expectOffsets(t, r, 10, 20)
 	})
@@ -157,7 +157,7 @@ func TestWorkerThatStartsAtAnIsolatedBrokerKeepsTheOffset(t *testing.T) {
 				e.ProduceNumbered("t", 1, 20, 2)
 				k, failures := readAll(t, e.consume(e.join("a"), o, "t"))
 				time.Sleep(watchInterval / 2)
-				assert.Equal(t, []int64{20, 21}, k.offsets("t", 0))
+				assert.Equal(t, []int64{20, 21}, k.Offsets("t", 0))
 				assert.Zero(t, failures.count())
 			})
 		})
@@ -233,7 +233,7 @@ func TestNewGroupThatStartsAtAnIsolatedBrokerFindsTheRealEnd(t *testing.T) {
 			time.Sleep(time.Second)
 			e.ProduceNumbered("t", 1, 20, 1)
 			time.Sleep(time.Second)
-			assert.Equal(t, []int64{20}, k.offsets("t", 0))
+			assert.Equal(t, []int64{20}, k.Offsets("t", 0))
 		})
 	}
 }
@@ -265,8 +265,8 @@ func TestTopicsThatAnIsolatedBrokerDoesNotKnowAreFound(t *testing.T) {
 		e.CreateFilled("matched", 5)
 		isolated.MoveLeaders()
 		time.Sleep(2 * watchInterval)
-		assert.Equal(t, upTo(5), named.offsets("named", 0))
-		assert.Equal(t, upTo(5), matched.offsets("matched", 0))
+		assert.Equal(t, upTo(5), named.Offsets("named", 0))
+		assert.Equal(t, upTo(5), matched.Offsets("matched", 0))
 	})
 }
 
@@ -280,7 +280,7 @@ func TestTopicThatAnIsolatedBrokerStillServesIsFoundToBeRecreated(t *testing.T) 
 		isolated.MoveLeaders()
 		e.ProduceNumbered("t", 1, 0, 5)
 		time.Sleep(2 * watchInterval)
-		assert.Equal(t, slices.Concat(upTo(10), upTo(5)), k.offsets("t", 0))
+		assert.Equal(t, slices.Concat(upTo(10), upTo(5)), k.Offsets("t", 0))
 	})
 }
 
@@ -301,7 +301,7 @@ func TestWorkerThatStartsAtAnIsolatedBrokerDoesNotReadADeletedTopic(t *testing.T
 		e.ProduceNumbered("t", 1, 5, 1)
 		k := collect(t, e.consume(e.join("a"), marshal.ConsumerOptions{}, "t"))
 		time.Sleep(2 * watchInterval)
-		assert.Equal(t, []int64{5}, k.offsets("t", 0))
+		assert.Equal(t, []int64{5}, k.Offsets("t", 0))
 	})
 }
 
@@ -340,12 +340,12 @@ func TestViewOfAnIsolatedBrokerUndoesNothing(t *testing.T) {
 			for _, topic := range []string{"created", "recreated"} {
 				e.ProduceNumbered(topic, 1, n, 1)
 				time.Sleep(100 * time.Millisecond)
-				require.Equal(t, upTo(int64(n+1)), k.offsets(topic, 0))
+				require.Equal(t, upTo(int64(n+1)), k.Offsets(topic, 0))
 			}
 		}
-		assert.Equal(t, upTo(10), k.offsets("t", 0))
+		assert.Equal(t, upTo(10), k.Offsets("t", 0))
 		assert.Equal(t, before, epochs(m))
-		assert.Empty(t, events.of(marshal.TopicChanged, marshal.PartitionFailed, marshal.ClaimLost))
+		assert.Empty(t, events.Of(marshal.TopicChanged, marshal.PartitionFailed, marshal.ClaimLost))
 	})
 }
 
@@ -412,7 +412,7 @@ func TestStartLatestKeepsWhatIsWrittenWhileASecondBrokerIsAsked(t *testing.T) {
 		e.moveLeader("t", 1, 1) // an election of another partition
 		m.Partitions("t")
 		time.Sleep(10 * time.Second)
-		assert.Equal(t, []int64{10}, k.offsets("t", 0))
+		assert.Equal(t, []int64{10}, k.Offsets("t", 0))
 	})
 }
 
@@ -445,6 +445,6 @@ func TestSeekToTheEndRewindsNothingWhileASecondBrokerIsAsked(t *testing.T) {
 		require.False(t, produced.Stop(), "the seek must have waited")
 		slow.Remove()
 		time.Sleep(5 * time.Second)
-		assert.Equal(t, upTo(20), k.offsets("t", 0))
+		assert.Equal(t, upTo(20), k.Offsets("t", 0))
 	})
 }

@@ -35,7 +35,7 @@ func TestGroupResumesAfterKafkaLosesItsOffsets(t *testing.T) {
 			b.CreateFilled("t", 1000)
 			m := b.marshaler("a")
 			k := collect(t, b.consumer(m, marshal.ConsumerOptions{}, "t"))
-			eventually(t, "all messages", func() bool { return k.count() == 1000 })
+			eventually(t, "all messages", func() bool { return k.Count() == 1000 })
 			m.Terminate()
 			b.DeleteGroup()
 			if gone {
@@ -150,8 +150,8 @@ func TestImpossibleCommittedOffsetsAreSkipped(t *testing.T) {
 		a.Write(lease.Record{Kind: lease.KindLeave})
 		c, events := b.listenedConsumer(t, p, marshal.ConsumerOptions{}, "t")
 		got := collect(t, c)
-		eventually(t, "all messages", func() bool { return got.count() == 10 })
-		assert.EqualValues(t, 0, events.wait(t, marshal.OffsetChanged).Offset)
+		eventually(t, "all messages", func() bool { return got.Count() == 10 })
+		assert.EqualValues(t, 0, events.Wait(t, marshal.OffsetChanged).Offset)
 		b.WaitCommitted("t", 0, 10)
 	})
 }
@@ -217,8 +217,8 @@ func TestOffsetFetchThatOmitsAPartitionDoesNotMeanNoOffset(t *testing.T) {
 			wg.Wait()
 			k := collect(t, c)
 			if start == marshal.StartLatest {
-				eventually(t, "the messages", func() bool { return k.count() == 100 })
-				assert.Equal(t, upTo(800)[700:], k.offsets("t", 0))
+				eventually(t, "the messages", func() bool { return k.Count() == 100 })
+				assert.Equal(t, upTo(800)[700:], k.Offsets("t", 0))
 				return
 			}
 			eventually(t, "each faulty response, and the last one again", func() bool { return int(step.Load()) > len(steps)+1 })
@@ -226,10 +226,10 @@ func TestOffsetFetchThatOmitsAPartitionDoesNotMeanNoOffset(t *testing.T) {
 			eventually(t, "more than one lease to pass", func() bool { return leaseValid(m) && m.State().Offset > held.Epoch+8 })
 			assert.Equal(t, held.Epoch, partitionState(m, "t", 0).Epoch, "the member must keep its claim meanwhile")
 			assert.Equal(t, instanceOf(m), partitionState(m, "t", 0).Instance)
-			assert.Zero(t, k.count(), "nothing may be delivered meanwhile")
+			assert.Zero(t, k.Count(), "nothing may be delivered meanwhile")
 			last.Store(true)
-			eventually(t, "the messages", func() bool { return k.count() == 100 })
-			assert.Equal(t, upTo(800)[700:], k.offsets("t", 0))
+			eventually(t, "the messages", func() bool { return k.Count() == 100 })
+			assert.Equal(t, upTo(800)[700:], k.Offsets("t", 0))
 		})
 	}
 }
@@ -241,7 +241,7 @@ func TestOffsetResetAppliesToPartitionsHandedOverBeforeStarting(t *testing.T) {
 		b.ProduceNumbered("t", 4, 0, 10)
 		m := b.marshaler("a")
 		k := collect(t, b.consumer(m, quickCommits, "t"))
-		eventually(t, "all messages", func() bool { return k.count() == 40 })
+		eventually(t, "all messages", func() bool { return k.Count() == 40 })
 		m.Terminate()
 		tool := b.marshaler("tool")
 		b.resetOffsets(map[int32]int64{0: 2, 1: 2, 2: 2, 3: 2})
@@ -253,9 +253,9 @@ func TestOffsetResetAppliesToPartitionsHandedOverBeforeStarting(t *testing.T) {
 		eventually(t, "the first worker to own all partitions", func() bool { return claimCount(x) == 4 })
 		ky := collect(t, b.consumer(y, quickCommits, "t"))
 		eventually(t, "each worker to own two partitions", func() bool { return claimCount(x) == 2 && claimCount(y) == 2 })
-		eventually(t, "the second worker to read from offset 2", func() bool { return ky.count() == 16 })
+		eventually(t, "the second worker to read from offset 2", func() bool { return ky.Count() == 16 })
 		f.Remove()
-		eventually(t, "the first worker to read from offset 2", func() bool { return kx.count() == 16 })
+		eventually(t, "the first worker to read from offset 2", func() bool { return kx.Count() == 16 })
 	})
 }
 
@@ -274,7 +274,7 @@ func TestHandoverDoesNotWaitForAMissingCoordinator(t *testing.T) {
 		b.ProduceNumbered("t", 4, 0, 10)
 		m := b.marshaler("a")
 		k := collect(t, b.consumer(m, quickCommits, "t"))
-		eventually(t, "all messages", func() bool { return k.count() == 40 })
+		eventually(t, "all messages", func() bool { return k.Count() == 40 })
 		away := b.hideCoordinator()
 		defer away.Remove()
 		other := b.marshaler("b")
@@ -282,7 +282,7 @@ func TestHandoverDoesNotWaitForAMissingCoordinator(t *testing.T) {
 		eventually(t, "an even assignment", func() bool { return claimCount(m) == 2 && claimCount(other) == 6 })
 		b.ProduceNumbered("t", 4, 10, 1)
 		began := time.Now()
-		eventually(t, "messages from the partitions that were handed over", func() bool { return k2.count() == 2 })
+		eventually(t, "messages from the partitions that were handed over", func() bool { return k2.Count() == 2 })
 		assert.Less(t, time.Since(began), callLimit, "the first attempts to reach the coordinator must be short")
 	})
 }
@@ -346,15 +346,15 @@ func TestTerminateCommitsOffsetsToKafkaIfTheSuccessorHasCrashed(t *testing.T) {
 		m, successor := b.marshaler("a"), b.member("b", testGroup, "t")
 		k := collect(t, b.consumer(m, marshal.ConsumerOptions{CommitInterval: time.Minute}, "t"))
 		waitForBalance(t, 4, m, successor)
-		b.crash(successor)
+		b.Crash(successor)
 		b.ProduceNumbered("t", 4, 0, 10)
-		eventually(t, "the messages of two partitions", func() bool { return k.count() == 20 })
-		k.stop()
+		eventually(t, "the messages of two partitions", func() bool { return k.Count() == 20 })
+		k.Stop()
 		m.Terminate()
 		for p := range int32(4) {
 			offset, _, err := b.Committed(testGroup, "t", p)
 			require.NoError(t, err)
-			assert.EqualValues(t, len(k.offsets("t", p)), max(offset, 0), "partition %d", p)
+			assert.EqualValues(t, len(k.Offsets("t", p)), max(offset, 0), "partition %d", p)
 		}
 	})
 }

@@ -378,7 +378,7 @@ func TestLagIsNeverNegativeNorMoreThanWasWritten(t *testing.T) {
 				require.GreaterOrEqual(t, lag, int64(0))
 			}
 		}
-		eventually(t, "all read and committed", func() bool { return k.count() == 2*n && positions() == int64(2*n) })
+		eventually(t, "all read and committed", func() bool { return k.Count() == 2*n && positions() == int64(2*n) })
 		assert.Zero(t, c.Lag())
 		for _, remove := range removes {
 			remove()
@@ -386,7 +386,7 @@ func TestLagIsNeverNegativeNorMoreThanWasWritten(t *testing.T) {
 		late.forget() // The new topic did not exist a second ago.
 		require.NoError(t, b.RecreateTopic("t", 2, nil))
 		b.ProduceNumbered("t", 2, 0, 10)
-		eventually(t, "the new topic's messages", func() bool { sane(func() int64 { return int64(2*n + 20) }); return k.count() == 2*n+20 })
+		eventually(t, "the new topic's messages", func() bool { sane(func() int64 { return int64(2*n + 20) }); return k.Count() == 2*n+20 })
 		eventually(t, "no lag", func() bool { return c.Lag() == 0 && positions() == 20 })
 	})
 }

@@ -85,7 +85,7 @@ func TestTerminateWithoutReleaseReservesPartitionsForARestart(t *testing.T) {
 		m1 := b.marshaler("a")
 		c1 := b.consumer(m1, marshal.ConsumerOptions{RestartGrace: time.Minute}, "t")
 		k1 := collect(t, c1)
-		eventually(t, "all messages", func() bool { return k1.count() == 400 })
+		eventually(t, "all messages", func() bool { return k1.Count() == 400 })
 		m2 := b.marshaler("b")
 		b.consumer(m2, marshal.ConsumerOptions{MaximumClaims: 1}, "t")
 		eventually(t, "the second member to own one partition", func() bool { return claimCount(m2) == 1 })
@@ -104,8 +104,8 @@ func TestTerminateWithoutReleaseReservesPartitionsForARestart(t *testing.T) {
 		k3 := collect(t, b.consumer(m3, marshal.ConsumerOptions{}, "t"))
 		eventually(t, "the restarted member to get its partitions back", func() bool { return claimCount(m3) == 3 })
 		b.ProduceNumbered("t", 4, 100, 1)
-		eventually(t, "only the new messages", func() bool { return k3.count() >= 3 })
-		assert.Equal(t, 3, k3.count())
+		eventually(t, "only the new messages", func() bool { return k3.Count() >= 3 })
+		assert.Equal(t, 3, k3.Count())
 	})
 }
 
@@ -119,7 +119,7 @@ func TestCommitDuringTerminateWithoutReleaseIsDurableOrRefused(t *testing.T) {
 			b.ProduceNumbered(topic, 1, 0, n)
 			m := b.marshaler("a")
 			c := b.consumer(m, marshal.ConsumerOptions{}, topic)
-			ms := fetchUncommitted(t, c, n)
+			ms := testenv.FetchUncommitted(t, c, n)
 			begun := make(chan struct{})
 			next := int64(0) // the offset after the last message whose commit was accepted
 			var wg sync.WaitGroup
@@ -226,15 +226,15 @@ func TestTerminateWithoutReleaseReportsMessagesInFlight(t *testing.T) {
 		log, seen := testenv.CaptureLogs(t)
 		c := b.consumer(b.marshaler("a", marshal.WithLogger(log)), marshal.ConsumerOptions{}, "t")
 		events := listen(t, c)
-		held := fetchUncommitted(t, c, 12)
+		held := testenv.FetchUncommitted(t, c, 12)
 		require.NoError(t, held[0].Commit())
 		busy := map[int32]int{}
 		for _, m := range held[1:] {
 			busy[m.Partition]++
 		}
 		require.True(t, c.Terminate(false))
-		<-events.done
-		cuts := events.of(marshal.DrainCut)
+		<-events.Done
+		cuts := events.Of(marshal.DrainCut)
 		require.Len(t, cuts, len(busy))
 		for _, e := range cuts {
 			assert.Contains(t, e.Text, fmt.Sprintf("keeping t/%d with %d messages uncommitted", e.Partition, busy[e.Partition]))

@@ -28,7 +28,7 @@ func TestNormalOperationLogsNoErrorOrWarning(t *testing.T) {
 		b.ProduceNumbered("t", 4, 0, 10)
 		m1 := b.marshaler("a", option, unhurried)
 		k1 := collect(t, b.consumer(m1, marshal.ConsumerOptions{MaxWait: 20 * time.Millisecond}, "t", "idle"))
-		eventually(t, "all messages", func() bool { return k1.count() == 40 })
+		eventually(t, "all messages", func() bool { return k1.Count() == 40 })
 		m2 := b.marshaler("b", option, unhurried)
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{MaximumClaims: 2}, "t", "idle"))
 		eventually(t, "b to claim two partitions", func() bool { return claimCount(m2) == 2 })
@@ -47,10 +47,10 @@ func TestNormalOperationLogsNoErrorOrWarning(t *testing.T) {
 
 		left := b.throttled(kmsg.Fetch, 5, 100, b.fetchesOf("t"))
 		b.ProduceNumbered("t", 4, 10, 10)
-		eventually(t, "all messages, despite throttling", func() bool { return left.Load() == 0 && k1.count()+k2.count() >= 80 })
+		eventually(t, "all messages, despite throttling", func() bool { return left.Load() == 0 && k1.Count()+k2.Count() >= 80 })
 		b.AddPartitions("t", 6)
 		b.ProduceNumbered("t", 6, 20, 1)
-		eventually(t, "the messages produced after the topic grew", func() bool { return k1.count()+k2.count() >= 86 })
+		eventually(t, "the messages produced after the topic grew", func() bool { return k1.Count()+k2.Count() >= 86 })
 		m2.Terminate()
 		eventually(t, "a to own all partitions", func() bool { return claimCount(m1) >= 10 })
 		m1.Terminate()
@@ -76,7 +76,7 @@ func TestLoggerReportsMembershipAndOwnedPartitions(t *testing.T) {
 		eventually(t, "log lines for the new member and the rebalance", func() bool {
 			return seen.Has("info", "member b (") && seen.Has("info", "holds t [") && claimCount(m) == 2
 		})
-		b.crash(m2)
+		b.Crash(m2)
 		eventually(t, "a warning about b's eviction", func() bool { return seen.Has("warning", "was evicted by a (") })
 		m.PrintState()
 		eventually(t, "the state, with a line for each partition", func() bool { return seen.Has("info", "  t/3 next ") && seen.Has("info", "  member a (") })
@@ -111,7 +111,7 @@ func TestMissingTopicIsLoggedAndShownInState(t *testing.T) {
 		eventually(t, "State to say why the topic is unclaimed", func() bool { s := m.State(); return len(s.Keys) == 1 && s.Keys[0].Why != "" })
 		require.NoError(t, b.CreateTopic("late", 2, nil))
 		b.ProduceNumbered("late", 2, 0, 5)
-		eventually(t, "the new topic's messages", func() bool { return k.count() == 10 })
+		eventually(t, "the new topic's messages", func() bool { return k.Count() == 10 })
 		assert.True(t, seen.WaitFor("info", "topic late now exists, with 2 partitions"))
 	})
 }
@@ -163,7 +163,7 @@ func TestDrainTimeoutIsLoggedAndFailsLaterCommits(t *testing.T) {
 		heard, ctx := listen(t, c), within(t, 3*time.Second)
 		require.NoError(t, m.Close(ctx))
 		deadline, _ := ctx.Deadline()
-		assert.True(t, heard.wait(t, marshal.DrainCut).Time.Before(deadline), "the drain must leave time for the release")
+		assert.True(t, heard.Wait(t, marshal.DrainCut).Time.Before(deadline), "the drain must leave time for the release")
 		eventually(t, "a warning", func() bool { return seen.Has("warning", "handing t/0 over with 1 messages uncommitted") })
 		assert.ErrorIs(t, msg.Commit(), marshal.ErrClaimLost)
 		assert.ErrorContains(t, msg.Commit(), "DrainTimeout")

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -128,73 +127,23 @@ func claimCount(m *marshal.Marshaler) int {
 	return n
 }
 
-// collector reads from a consumer in the background, commits the messages, and records their offsets
-// and fencing tokens.
-type collector struct {
-	mu         sync.Mutex
-	seen       map[string][]int64 // offsets by topic/partition, in the order of arrival
-	tokens     map[string][]int64
-	total      int
-	skipCommit func(*marshal.Message) bool // reports whether to leave a message uncommitted
-	cancel     context.CancelFunc
-	wg         sync.WaitGroup
-}
-
 // collect starts a collector that commits every message.
-func collect(t testing.TB, c *marshal.Consumer) *collector {
+func collect(t testing.TB, c *marshal.Consumer) *testenv.Collector {
 	return collectBut(t, c, func(*marshal.Message) bool { return false })
 }
 
 // collectBut starts a collector that commits every message except those for which skipCommit returns true.
-func collectBut(t testing.TB, c *marshal.Consumer, skipCommit func(*marshal.Message) bool) *collector {
-	ctx, cancel := context.WithCancel(context.Background())
-	k := &collector{seen: map[string][]int64{}, tokens: map[string][]int64{}, skipCommit: skipCommit, cancel: cancel}
-	k.wg.Go(func() {
+func collectBut(t testing.TB, c *marshal.Consumer, skipCommit func(*marshal.Message) bool) *testenv.Collector {
+	return testenv.Collect(t, func(ctx context.Context, k *testenv.Collector) {
 		for m, err := range c.Messages(ctx) {
 			if err != nil {
 				assert.ErrorAs(t, err, new(*marshal.PartitionError))
 				t.Logf("reading: %v", err)
 				continue
 			}
-			k.take(m, !k.skipCommit(m))
+			k.Take(&m.ConsumerMessage, m, !skipCommit(m))
 		}
 	})
-	t.Cleanup(k.stop)
-	return k
-}
-
-// take records and commits a message in one step, so that a test that sees either can rely on both.
-func (k *collector) take(m *marshal.Message, commit bool) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	name := fmt.Sprintf("%s/%d", m.Topic, m.Partition)
-	k.seen[name] = append(k.seen[name], m.Offset)
-	k.tokens[name] = append(k.tokens[name], m.Token())
-	k.total++
-	if commit {
-		_ = m.Commit() // other tests cover commits on a lost claim
-	}
-}
-
-func (k *collector) stop() { k.cancel(); k.wg.Wait() }
-
-func (k *collector) count() int {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.total
-}
-
-func (k *collector) offsets(topic string, partition int32) []int64 {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return append([]int64(nil), k.seen[fmt.Sprintf("%s/%d", topic, partition)]...)
-}
-
-// token returns the fencing token of the first message received from a partition.
-func (k *collector) token(topic string, partition int32) int64 {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.tokens[fmt.Sprintf("%s/%d", topic, partition)][0]
 }
 
 // instanceOf returns m's instance ID, or "unknown" while another live instance has its client ID.
@@ -212,12 +161,6 @@ func ownedPartitions(c *marshal.Consumer) (keys []lease.Key) {
 		keys = append(keys, lease.Key{Topic: p.Topic, Partition: p.Partition})
 	}
 	return keys
-}
-
-// crash disconnects m from the broker permanently. To the group, that looks like kill -9.
-func (b *testEnv) crash(m *marshal.Marshaler) {
-	b.Faults().Add(testutil.Fault{Client: m.ClientID(), Do: testutil.Cut})
-	b.t.Cleanup(func() { _ = m.Close(within(b.t, 10*time.Millisecond)) }) // Terminate would wait 10 s for the brokers
 }
 
 // memberCount returns how many members m knows of.
@@ -255,31 +198,11 @@ func (b *testEnv) transact(topic string, partition int32, commit bool, values ..
 	require.NoError(b.t, producer.EndTransaction(ctx, kgo.TransactionEndTry(commit)))
 }
 
-// eventRecorder records the events of a Marshaler or a Consumer.
-type eventRecorder struct {
-	mu   sync.Mutex
-	all  []marshal.Event
-	wg   sync.WaitGroup
-	done chan struct{} // closed when the event sequence has ended
-}
+type eventRecorder = testenv.EventRecorder[marshal.Event, marshal.EventKind]
 
 // listen records the events of a Marshaler or a Consumer until the test ends.
-func listen(t *testing.T, of interface {
-	Events(context.Context) iter.Seq[marshal.Event]
-}) *eventRecorder {
-	ctx, cancel := context.WithCancel(context.Background())
-	h := &eventRecorder{done: make(chan struct{})}
-	events := of.Events(ctx)
-	h.wg.Go(func() {
-		defer close(h.done)
-		for e := range events {
-			h.mu.Lock()
-			h.all = append(h.all, e)
-			h.mu.Unlock()
-		}
-	})
-	t.Cleanup(func() { cancel(); h.wg.Wait() })
-	return h
+func listen(t *testing.T, source testenv.EventSource[marshal.Event]) *eventRecorder {
+	return testenv.Listen(t, source, func(e marshal.Event) (marshal.EventKind, string) { return e.Kind, e.Text })
 }
 
 // listenedConsumer returns a consumer and a recorder of all its events. The member's writes are held
@@ -291,50 +214,10 @@ func (b *testEnv) listenedConsumer(t *testing.T, m *marshal.Marshaler, o marshal
 	return c, listen(t, c)
 }
 
-// of returns the recorded events of the given kinds, or all events if no kind is given.
-func (h *eventRecorder) of(kinds ...marshal.EventKind) []marshal.Event {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	var es []marshal.Event
-	for _, e := range h.all {
-		if len(kinds) == 0 || slices.Contains(kinds, e.Kind) {
-			es = append(es, e)
-		}
-	}
-	return es
-}
-
-// wait waits for an event of the given kind and returns the first one.
-func (h *eventRecorder) wait(t *testing.T, kind marshal.EventKind) marshal.Event {
-	t.Helper()
-	eventually(t, kind.String(), func() bool { return len(h.of(kind)) > 0 })
-	return h.of(kind)[0]
-}
-
-// waitText waits for an event of the given kind whose text contains part.
-func (h *eventRecorder) waitText(t *testing.T, kind marshal.EventKind, part string) {
-	t.Helper()
-	eventually(t, part, func() bool {
-		return slices.ContainsFunc(h.of(kind), func(e marshal.Event) bool { return strings.Contains(e.Text, part) })
-	})
-}
-
 // healthy waits until h.Healthy returns nil.
 func healthy(t *testing.T, h interface{ Healthy() error }) {
 	t.Helper()
 	require.EventuallyWithT(t, func(t *assert.CollectT) { assert.NoError(t, h.Healthy()) }, patience, 5*time.Millisecond)
-}
-
-// fetchUncommitted fetches n messages and does not commit them.
-func fetchUncommitted(t *testing.T, c *marshal.Consumer, n int) []*marshal.Message {
-	t.Helper()
-	held := make([]*marshal.Message, n)
-	for i := range held {
-		var err error
-		held[i], err = c.FetchMessage(within(t, patience))
-		require.NoError(t, err)
-	}
-	return held
 }
 
 // readOnlyCluster dials the cluster with the client ID "looker". The test fails if that client writes anything.
@@ -437,20 +320,17 @@ func (s *problemLog) assertOneASecond(t *testing.T, began time.Time) {
 
 // readAll reads and commits in the background until the test ends. It returns the recorders of the
 // messages and of the errors.
-func readAll(t testing.TB, c *marshal.Consumer) (*collector, *problemLog) {
-	k, s := &collector{seen: map[string][]int64{}, tokens: map[string][]int64{}}, &problemLog{}
-	ctx := within(t, time.Hour)
-	k.cancel = func() {}
-	k.wg.Go(func() {
+func readAll(t testing.TB, c *marshal.Consumer) (*testenv.Collector, *problemLog) {
+	s := &problemLog{}
+	return testenv.Collect(t, func(ctx context.Context, k *testenv.Collector) {
 		for m, err := range c.Messages(ctx) {
 			if err != nil {
 				s.add(t, err)
 				continue
 			}
-			k.take(m, true)
+			k.Take(&m.ConsumerMessage, m, true)
 		}
-	})
-	return k, s
+	}), s
 }
 
 // epochs returns the claim epoch of each partition. As long as the epochs stay the same, no member has

@@ -102,7 +102,7 @@ func TestManualHeartbeatIsDurableAndNeverMovesBack(t *testing.T) {
 		require.NoError(t, m.Heartbeat("t", 0, 7), "repeating an offset must succeed")
 		assert.ErrorContains(t, m.Heartbeat("t", 0, 6), "cannot go back")
 		eventually(t, "the offset to be committed to Kafka", func() bool { at, _, _ := b.Committed(testGroup, "t", 0); return at == 7 })
-		b.crash(m)
+		b.Crash(m)
 		assert.Error(t, m.Close(within(t, 100*time.Millisecond)))
 		m2 := b.marshaler("b")
 		eventually(t, "a's lease to expire", func() bool { return !m2.IsClaimed("t", 0) })
@@ -203,13 +203,13 @@ func TestManualClaimsAreExcludedFromBalancing(t *testing.T) {
 		k1 := collect(t, b.consumer(m1, marshal.ConsumerOptions{}, "t"))
 		m2 := b.marshaler("b")
 		k2 := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "t"))
-		eventually(t, "each consumer to own one of the other partitions", func() bool { return claimCount(m1) == 3 && claimCount(m2) == 1 && k1.count()+k2.count() == 20 })
-		assert.Empty(t, k1.offsets("t", 0))
-		assert.Empty(t, k1.offsets("t", 1))
+		eventually(t, "each consumer to own one of the other partitions", func() bool { return claimCount(m1) == 3 && claimCount(m2) == 1 && k1.Count()+k2.Count() == 20 })
+		assert.Empty(t, k1.Offsets("t", 0))
+		assert.Empty(t, k1.Offsets("t", 1))
 
 		require.NoError(t, m1.ReleasePartition("t", 0, -1)) // a consumer of the same process may now claim it
-		eventually(t, "the released partition to resume at its committed offset", func() bool { return len(k1.offsets("t", 0))+len(k2.offsets("t", 0)) == 6 })
-		assert.EqualValues(t, 4, append(k1.offsets("t", 0), k2.offsets("t", 0)...)[0])
+		eventually(t, "the released partition to resume at its committed offset", func() bool { return len(k1.Offsets("t", 0))+len(k2.Offsets("t", 0)) == 6 })
+		assert.EqualValues(t, 4, append(k1.Offsets("t", 0), k2.Offsets("t", 0)...)[0])
 		assert.Error(t, m1.Heartbeat("t", 0, 5))
 	})
 }
@@ -310,7 +310,7 @@ func TestManualClaimTakesAPartitionReservedByRestartGrace(t *testing.T) {
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{RestartGrace: time.Minute}, "t")
 		k := collect(t, c)
-		eventually(t, "all messages", func() bool { return k.count() == 40 })
+		eventually(t, "all messages", func() bool { return k.Count() == 40 })
 		assert.True(t, c.Terminate(false))
 		assert.ErrorIs(t, m.Heartbeat("t", 0, 11), marshal.ErrNotClaimed, "the partition is reserved, not claimed")
 		mine, err := m.Claim(within(t, patience), "t", 0)
@@ -336,7 +336,7 @@ func TestCommitOffsetsChangesOnlyKafkasOffset(t *testing.T) {
 		began := time.Now()
 		c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}, "t")
 		k := collect(t, c)
-		eventually(t, "all messages to be committed", func() bool { return k.count() == 40 && b.CommittedSum("t", 4) == 40 })
+		eventually(t, "all messages to be committed", func() bool { return k.Count() == 40 && b.CommittedSum("t", 4) == 40 })
 		for range 3 { // A new owner sends its first commit to Kafka three times. Use up those repeats now.
 			require.NoError(t, c.Flush(within(t, patience)))
 		}
@@ -350,7 +350,7 @@ func TestCommitOffsetsChangesOnlyKafkasOffset(t *testing.T) {
 			want.Committed = 10
 		}
 		assert.Equal(t, want, offsets)
-		b.crash(m)
+		b.Crash(m)
 		assert.Error(t, m.Close(within(t, 100*time.Millisecond)))
 
 		m2 := b.marshaler("b")

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -25,7 +26,7 @@ func TestMessageContextEndsAfterTheGoroutineLeakProfile(t *testing.T) {
 			b := newEnvWith(t, testutil.WithTopic("t", 1))
 			b.produceKeys(0, "a")
 			c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "t")
-			msg := fetchUncommitted(t, c, 1)[0]
+			msg := testenv.FetchUncommitted(t, c, 1)[0]
 			if commit {
 				require.NoError(t, msg.Commit())
 			}
@@ -79,7 +80,7 @@ func TestContextsAndCommitsOfAClaimEndWhenItsOnRevokedReturns(t *testing.T) {
 			script.pass("OnAssigned")
 			script.pass("OnAssigned")
 			held := map[int32][]*marshal.Message{}
-			for _, msg := range fetchUncommitted(t, c, 4) {
+			for _, msg := range testenv.FetchUncommitted(t, c, 4) {
 				held[msg.Partition] = append(held[msg.Partition], msg)
 			}
 

@@ -91,7 +91,7 @@ func TestReadMessageCommitsDurablyBeforeReturning(t *testing.T) {
 			require.Equal(t, want, msg.Offset)
 			require.Equal(t, want+1, m.GetPartitionClaim("t", 0).LastOffset, "the commit must have been read back from the coordination topic")
 		}
-		b.crash(m)
+		b.Crash(m)
 		assert.Error(t, m.Close(within(t, 100*time.Millisecond)))
 		msg, err := b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t").FetchMessage(within(t, patience))
 		require.NoError(t, err)

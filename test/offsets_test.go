@@ -47,9 +47,9 @@ func TestStartAtBeginsAtTheFirstRecordAtOrAfterTheTime(t *testing.T) {
 					return len(s) > 0 && committedOffsetOf(s[0], 0) >= at.first && committedOffsetOf(s[len(s)-1], 1) >= at.first
 				})
 				b.ProduceNumbered("t", 2, 10, 1)
-				eventually(t, "the messages from the start time on", func() bool { return k.count() == 2*int(11-at.first) })
-				assert.Equal(t, upTo(11)[at.first:], k.offsets("t", 0))
-				assert.Equal(t, upTo(11)[at.first:], k.offsets("t", 1))
+				eventually(t, "the messages from the start time on", func() bool { return k.Count() == 2*int(11-at.first) })
+				assert.Equal(t, upTo(11)[at.first:], k.Offsets("t", 0))
+				assert.Equal(t, upTo(11)[at.first:], k.Offsets("t", 1))
 			})
 		})
 	}
@@ -102,11 +102,11 @@ func TestStartLatestOffsetIsKeptForTheNextOwner(t *testing.T) {
 			s := m.State().Keys
 			return len(s) == 1 && s[0].Instance != "" && committedOffsetOf(s[0], 0) == 10
 		})
-		b.crash(m) // without a commit
+		b.Crash(m) // without a commit
 		b.ProduceNumbered("t", 1, 10, 5)
 		k, _ := readAll(t, b.consumer(b.marshaler("b"), o, "t"))
-		eventually(t, "the messages produced between the two owners", func() bool { return k.count() == 5 })
-		assert.Equal(t, upTo(15)[10:], k.offsets("t", 0))
+		eventually(t, "the messages produced between the two owners", func() bool { return k.Count() == 5 })
+		assert.Equal(t, upTo(15)[10:], k.Offsets("t", 0))
 	})
 }
 
@@ -123,10 +123,10 @@ func TestStartLatestRedeliversTheFirstMessageAfterACrash(t *testing.T) {
 		msg, err := c.FetchMessage(within(t, patience))
 		require.NoError(t, err)
 		require.EqualValues(t, 10, msg.Offset)
-		b.crash(m)
+		b.Crash(m)
 		k, _ := readAll(t, b.consumer(b.marshaler("b"), o, "t"))
-		eventually(t, "the message to be redelivered", func() bool { return k.count() == 1 })
-		assert.Equal(t, []int64{10}, k.offsets("t", 0))
+		eventually(t, "the message to be redelivered", func() bool { return k.Count() == 1 })
+		assert.Equal(t, []int64{10}, k.Offsets("t", 0))
 	})
 }
 
@@ -146,10 +146,10 @@ func TestStartLatestLateJoinerReadsAddedPartitionsFromTheStart(t *testing.T) {
 		eventually(t, "a to own three of the six partitions", func() bool { return claimCount(m) == 3 && len(m.State().Keys) == 6 })
 		other := b.marshaler("b")
 		k, _ := readAll(t, b.consumer(other, o, "t"))
-		eventually(t, "all messages of the other three partitions", func() bool { return k.count() == 15 })
+		eventually(t, "all messages of the other three partitions", func() bool { return k.Count() == 15 })
 		for p := range int32(6) {
 			if ownerOf(other, "t", p) == "b" {
-				assert.Equal(t, upTo(5), k.offsets("t", p), "partition %d", p)
+				assert.Equal(t, upTo(5), k.Offsets("t", p), "partition %d", p)
 			}
 		}
 	})
@@ -169,8 +169,8 @@ func TestStartLatestReadsPartitionsAddedWhileStoppedFromTheStart(t *testing.T) {
 		b.AddPartitions("t", 4)
 		b.ProduceNumbered("t", 4, 10, 5)
 		k, _ := readAll(t, b.consumer(b.marshaler("b"), o, "t"))
-		eventually(t, "all messages that the group has not seen", func() bool { return k.count() == 20 })
-		assert.Equal(t, upTo(15)[10:], k.offsets("t", 0))
-		assert.Equal(t, upTo(5), k.offsets("t", 3))
+		eventually(t, "all messages that the group has not seen", func() bool { return k.Count() == 20 })
+		assert.Equal(t, upTo(15)[10:], k.Offsets("t", 0))
+		assert.Equal(t, upTo(5), k.Offsets("t", 3))
 	})
 }

@@ -43,7 +43,7 @@ func TestRunningMemberOfAnUnsupportedReleaseIsReportedUntilItLeaves(t *testing.T
 				const report = `member "old\\n" \(\w+\) runs Marshal 0.3.0 or earlier.*; stop it`
 				eventually(t, "the report", func() bool { return a.Healthy() != nil })
 				assert.Regexp(t, report, a.Healthy().Error())
-				events.waitText(t, marshal.Trouble, "runs Marshal 0.3.0 or earlier")
+				events.WaitText(t, marshal.Trouble, "runs Marshal 0.3.0 or earlier")
 				require.Len(t, a.State().Notices, 1)
 				assert.Regexp(t, report, a.State().Notices[0])
 				d, err := b.admin().Why(within(t, patience), testGroup, "t", 0)
@@ -53,7 +53,7 @@ func TestRunningMemberOfAnUnsupportedReleaseIsReportedUntilItLeaves(t *testing.T
 				old.Write(lease.Record{Kind: lease.KindLeave})
 				eventually(t, "the recovery", func() bool { return claimCount(a) == 4 && a.Healthy() == nil })
 				assert.Empty(t, a.State().Notices)
-				assert.Len(t, events.of(marshal.Trouble), 1)
+				assert.Len(t, events.Of(marshal.Trouble), 1)
 			})
 		})
 	}

@@ -230,13 +230,13 @@ func TestFetchWaitsForMinBytesUpToMaxWait(t *testing.T) {
 
 		began := nextPoll()
 		b.ProduceNumbered("t", 1, 0, 1)
-		eventually(t, "a single small message", func() bool { return k.count() == 1 })
+		eventually(t, "a single small message", func() bool { return k.Count() == 1 })
 		assert.InDelta(t, maxWait, time.Since(began), float64(margin), "less than MinBytes waits for MaxWait")
 
 		began = nextPoll()
 		_, err := b.Fill("t", 0, 20, 1000)
 		require.NoError(t, err)
-		eventually(t, "the messages that exceed MinBytes", func() bool { return k.count() == 21 })
+		eventually(t, "the messages that exceed MinBytes", func() bool { return k.Count() == 21 })
 		assert.Less(t, time.Since(began), margin, "more than MinBytes does not wait")
 	})
 }
@@ -293,7 +293,7 @@ func TestWatchIntervalSetsHowOftenMetadataIsRequested(t *testing.T) {
 		k, _ := readAll(t, b.consumer(m, marshal.ConsumerOptions{WatchInterval: time.Hour}, "u"))
 		eventually(t, "claims", func() bool { return claimCount(m) == 8 })
 		b.ProduceNumbered("u", 4, 0, 1)
-		eventually(t, "messages", func() bool { return k.count() == 4 })
+		eventually(t, "messages", func() bool { return k.Count() == 4 })
 		at := often()
 		before := never()
 		eventually(t, "20 more metadata requests", func() bool { return often() >= at+20 })
@@ -312,7 +312,7 @@ func TestConsumersOfSeveralTopicsReadAndBalanceThemAll(t *testing.T) {
 		o := marshal.ConsumerOptions{ClaimEntireTopic: whole, IsolationLevel: sarama.ReadCommitted}
 		k1, _ := readAll(t, b.consumer(m1, o, "one", "two", "three"))
 		k2, _ := readAll(t, b.consumer(m2, o, "three", "one", "two"))
-		eventually(t, "all messages", func() bool { return k1.count()+k2.count() >= 60 })
+		eventually(t, "all messages", func() bool { return k1.Count()+k2.Count() >= 60 })
 		keys := 6
 		if whole {
 			keys = 3

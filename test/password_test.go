@@ -34,7 +34,7 @@ type loginTest struct {
 	mechanism string
 	path      string
 	logs      *testenv.Logs
-	received  *collector
+	received  *testenv.Collector
 
 	initialWarnings int
 	writesAsOld     atomic.Int64 // on connections that have logged in as "old"
@@ -98,7 +98,7 @@ func (l *loginTest) delivers() {
 	l.t.Helper()
 	offset, err := l.Fill("t", 0, 1, 10)
 	require.NoError(l.t, err)
-	eventually(l.t, "the next message", func() bool { return int64(l.received.count()) > offset })
+	eventually(l.t, "the next message", func() bool { return int64(l.received.Count()) > offset })
 }
 
 // rewriteLogins passes each SASL message through change before the broker sees it. The embedded broker's users are fixed.

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -53,8 +54,8 @@ func TestTopicPatternFollowsTopicCreationAndDeletion(t *testing.T) {
 			healthy(t, c)
 
 			b.CreateFilled("in.a", 3)
-			eventually(t, "the new topic's messages", func() bool { return read.count() == 3 })
-			assert.Equal(t, "in.a", events.wait(t, marshal.TopicChanged).Topic)
+			eventually(t, "the new topic's messages", func() bool { return read.Count() == 3 })
+			assert.Equal(t, "in.a", events.Wait(t, marshal.TopicChanged).Topic)
 
 			require.NoError(t, b.DeleteTopic("in.a"))
 			awaitTopics(t, c)
@@ -62,8 +63,8 @@ func TestTopicPatternFollowsTopicCreationAndDeletion(t *testing.T) {
 			healthy(t, c)
 
 			b.CreateFilled("in.a", 4)
-			eventually(t, "the re-created topic's messages", func() bool { return read.count() == 7 })
-			assert.Equal(t, []int64{0, 1, 2, 0, 1, 2, 3}, read.offsets("in.a", 0))
+			eventually(t, "the re-created topic's messages", func() bool { return read.Count() == 7 })
+			assert.Equal(t, []int64{0, 1, 2, 0, 1, 2, 3}, read.Offsets("in.a", 0))
 			require.NoError(t, c.Close(within(t, patience)))
 		}
 	})
@@ -75,12 +76,12 @@ func TestTopicPatternReadsATopicRecreatedWhileTheDeletedOneDrains(t *testing.T) 
 		options.DrainTimeout = time.Minute
 		b.CreateFilled("in", 2)
 		c := b.consumer(b.marshaler("a"), options)
-		fetchUncommitted(t, c, 2)
+		testenv.FetchUncommitted(t, c, 2)
 		require.NoError(t, b.DeleteTopic("in"))
 		awaitTopics(t, c)
 		b.CreateFilled("in", 3)
 		read := collect(t, c)
-		eventually(t, "the whole new topic", func() bool { return slices.Equal(read.offsets("in", 0), []int64{0, 1, 2}) })
+		eventually(t, "the whole new topic", func() bool { return slices.Equal(read.Offsets("in", 0), []int64{0, 1, 2}) })
 	})
 }
 
@@ -151,8 +152,8 @@ func TestTopicPatternReadsNewTopicsFromTheirStart(t *testing.T) {
 					c = b.consumer(b.marshaler("b"), options)
 				}
 				read := collect(t, c)
-				eventually(t, "the new topic", func() bool { return slices.Equal(read.offsets("in.new", 0), []int64{0, 1, 2}) })
-				assert.Empty(t, read.offsets("in.old", 0))
+				eventually(t, "the new topic", func() bool { return slices.Equal(read.Offsets("in.new", 0), []int64{0, 1, 2}) })
+				assert.Empty(t, read.Offsets("in.old", 0))
 			})
 		}
 	}

@@ -62,10 +62,10 @@ func TestPauseStillAppliesWhenAPartitionMovesAwayAndBack(t *testing.T) {
 			return true
 		})
 		c1.Resume("t", 3)
-		eventually(t, "the messages of the resumed partition", func() bool { return k1.count() == 10 })
-		assert.Equal(t, upTo(10), k1.offsets("t", 3))
+		eventually(t, "the messages of the resumed partition", func() bool { return k1.Count() == 10 })
+		assert.Equal(t, upTo(10), k1.Offsets("t", 3))
 		c1.Resume("t")
-		eventually(t, "all messages", func() bool { return k1.count() == 40 })
+		eventually(t, "all messages", func() bool { return k1.Count() == 40 })
 	})
 }
 
@@ -127,8 +127,8 @@ func TestPauseAndResumeAppearInEventsStatsAndLogs(t *testing.T) {
 		expectEvents := func(ts ...pauseEvent) {
 			t.Helper()
 			want = append(want, ts...)
-			eventually(t, "the pause and resume events", func() bool { return len(heard.of(marshal.PartitionPaused, marshal.PartitionResumed)) == len(want) })
-			for i, e := range heard.of(marshal.PartitionPaused, marshal.PartitionResumed) {
+			eventually(t, "the pause and resume events", func() bool { return len(heard.Of(marshal.PartitionPaused, marshal.PartitionResumed)) == len(want) })
+			for i, e := range heard.Of(marshal.PartitionPaused, marshal.PartitionResumed) {
 				require.Equal(t, want[i], pauseEvent{e.Kind, e.Partition})
 				require.Equal(t, "t", e.Topic)
 			}
@@ -155,7 +155,7 @@ func TestPauseAndResumeAppearInEventsStatsAndLogs(t *testing.T) {
 		c.Pause("other")
 		c.Terminate(true)
 		c.Pause("t")
-		<-heard.done
+		<-heard.Done
 		expectEvents()
 		eventually(t, "a log line for each event", func() bool { return seen.Count("info", "by the application") >= len(want) })
 		assert.Equal(t, len(want), seen.Count("info", "by the application"))
@@ -170,12 +170,12 @@ func TestPausedPartitionDeliversNothingAndKeepsItsClaim(t *testing.T) {
 		c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
 		c.Pause("t", 1) // before it is claimed
 		k := collect(t, c)
-		eventually(t, "the messages of the other partitions", func() bool { return k.count() == 300 && len(c.Stats().Partitions) == 4 })
+		eventually(t, "the messages of the other partitions", func() bool { return k.Count() == 300 && len(c.Stats().Partitions) == 4 })
 		assert.True(t, c.Stats().Partitions[1].Paused)
 		assert.False(t, c.Stats().Partitions[0].Paused)
 		b.ProduceNumbered("t", 4, 100, 100)
-		eventually(t, "the later messages of the other partitions", func() bool { return k.count() == 600 })
-		assert.Empty(t, k.offsets("t", 1))
+		eventually(t, "the later messages of the other partitions", func() bool { return k.Count() == 600 })
+		assert.Empty(t, k.Offsets("t", 1))
 		at, held := c.Position("t", 1)
 		assert.True(t, held, "the paused partition must keep its claim")
 		assert.Zero(t, at)
@@ -183,8 +183,8 @@ func TestPausedPartitionDeliversNothingAndKeepsItsClaim(t *testing.T) {
 		epochs := m.State().Keys
 
 		c.Resume("t", 1)
-		eventually(t, "all messages", func() bool { return k.count() == 800 })
-		assert.Equal(t, upTo(200), k.offsets("t", 1))
+		eventually(t, "all messages", func() bool { return k.Count() == 800 })
+		assert.Equal(t, upTo(200), k.Offsets("t", 1))
 		for i, now := range m.State().Keys {
 			assert.Equal(t, epochs[i].Epoch, now.Epoch, "no partition must have been claimed again")
 		}
@@ -201,11 +201,11 @@ func TestPauseOfATopicAppliesToPartitionsAddedLater(t *testing.T) {
 		b.AddPartitions("t", 6)
 		b.ProduceNumbered("t", 6, 0, 10)
 		eventually(t, "the new partitions", func() bool { return len(c.Stats().Partitions) == 6 })
-		eventually(t, "the messages of the resumed partition", func() bool { return k.count() == 10 })
+		eventually(t, "the messages of the resumed partition", func() bool { return k.Count() == 10 })
 		_, held := c.Position("t", 4)
 		assert.True(t, held)
-		assert.Equal(t, upTo(10), k.offsets("t", 5))
+		assert.Equal(t, upTo(10), k.Offsets("t", 5))
 		c.Resume("t")
-		eventually(t, "all messages", func() bool { return k.count() == 60 })
+		eventually(t, "all messages", func() bool { return k.Count() == 60 })
 	})
 }

@@ -23,11 +23,11 @@ func TestHungHandlerIsReportedWithDefaultOptions(t *testing.T) {
 		log, seen := testenv.CaptureLogs(t)
 		m := b.marshaler("a", marshal.WithLogger(log), marshal.WithLease(marshal.LeaseTTL, 0))
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-		require.NoError(t, c.CommitMessages(within(t, patience), fetchUncommitted(t, c, 3)...))
+		require.NoError(t, c.CommitMessages(within(t, patience), testenv.FetchUncommitted(t, c, 3)...))
 		_, err := b.consumer(m, marshal.ConsumerOptions{}, "u").ReadMessage(within(t, patience))
 		require.NoError(t, err)
 		b.ProduceNumbered("t", 1, 3, 10)
-		stuck := fetchUncommitted(t, c, 1)[0]
+		stuck := testenv.FetchUncommitted(t, c, 1)[0]
 		assert.Eventually(t, func() bool {
 			return seen.Has("warning", "t/0: offset 3 is still uncommitted") && seen.Has("warning", "u/0: offset 1 has been ready")
 		}, 30*time.Second, 100*time.Millisecond)

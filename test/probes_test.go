@@ -32,7 +32,7 @@ func TestLivenessProbePassesForASlowHandlerAtMaxInFlight(t *testing.T) {
 		b := runEnv(t, "a", "b", "c")
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{MaxInFlight: 2, CommitInterval: 20 * time.Millisecond}, "t")
-		fetchUncommitted(t, c, 2)
+		testenv.FetchUncommitted(t, c, 2)
 		eventually(t, "the partition to reach MaxInFlight", func() bool { return errors.Is(c.Healthy(), marshal.ErrStalled) })
 		assert.Equal(t, http.StatusOK, probeStatus(m.LivenessHandler()))
 	})
@@ -63,7 +63,7 @@ func TestOutageFailsTheReadinessProbeAndHungHandlerFailsLiveness(t *testing.T) {
 		outage.Remove()
 		expect("the end of the outage", 200, 200)
 
-		fetchUncommitted(t, b.consumer(m, stallOptions, "t"), 1)
+		testenv.FetchUncommitted(t, b.consumer(m, stallOptions, "t"), 1)
 		expect("a hung handler", 503, 200)
 
 		m.Terminate()

@@ -41,7 +41,7 @@ func TestGetPartitionClaimReportsCurrentAndLastOwner(t *testing.T) {
 		before := time.Now().Unix()
 		c := b.consumer(m1, marshal.ConsumerOptions{CommitInterval: 10 * time.Millisecond}, "t")
 		k := collect(t, c)
-		eventually(t, "all messages", func() bool { return k.count() == 40 })
+		eventually(t, "all messages", func() bool { return k.Count() == 40 })
 		require.NoError(t, c.Flush(within(t, patience)))
 		eventually(t, "b to see the committed offset", func() bool { return m2.GetPartitionClaim("t", 0).LastOffset == 10 })
 		got := m2.GetPartitionClaim("t", 0)
@@ -80,7 +80,7 @@ func TestIsClaimedCoversThePartitionsOfAWholeTopicClaim(t *testing.T) {
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
 		k := collect(t, c)
-		eventually(t, "all messages", func() bool { return k.count() == 40 })
+		eventually(t, "all messages", func() bool { return k.Count() == 40 })
 		require.NoError(t, c.Flush(within(t, patience)))
 		for id := range 4 {
 			assert.True(t, m.IsClaimed("t", id))
@@ -103,7 +103,7 @@ func TestGetPartitionOffsetsReturnsCurrentEarliestLatestAndCommitted(t *testing.
 
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		k := collectBut(t, c, func(msg *marshal.Message) bool { return msg.Partition == 1 && msg.Offset >= 6 })
-		eventually(t, "all messages", func() bool { return k.count() == 40 })
+		eventually(t, "all messages", func() bool { return k.Count() == 40 })
 		require.NoError(t, c.Flush(within(t, patience)))
 		require.NoError(t, b.DeleteRecords("t", 1, 3))
 		got, err = m.GetPartitionOffsets("t", 1)

@@ -276,7 +276,7 @@ func TestTransientShardErrorsAreNotMistakenForLostHistory(t *testing.T) {
 				b.Fault(kfake.Fault{Keys: testutil.Reads, Topic: marshal.MarshalTopic, Err: code, Count: 3})
 				before := m.State().Offset
 				eventually(t, "more heartbeats", func() bool { return m.State().Offset > before+3 })
-				assert.Empty(t, events.of(marshal.HistoryDiffers))
+				assert.Empty(t, events.Of(marshal.HistoryDiffers))
 			})
 		}
 	}
@@ -314,7 +314,7 @@ func TestShardRecreationIsDetectedWithoutTopicIDs(t *testing.T) {
 			require.NoError(t, b.RecreateTopic(marshal.MarshalTopic, lease.Shards, nil))
 			probes(records)
 			cut.Remove()
-			events.wait(t, marshal.HistoryDiffers)
+			events.Wait(t, marshal.HistoryDiffers)
 			other := b.marshaler("b")
 			eventually(t, "one group", func() bool { return memberCount(m) == 2 && memberCount(other) == 2 })
 		})
@@ -335,7 +335,7 @@ func TestShardKeepsItsHistoryWhenTopicIDsAppear(t *testing.T) {
 		memnet.Of(t).Redirect(addr, upgraded.Addrs()[0])
 		other := upgraded.marshaler("b", unhurried)
 		eventually(t, "one group", func() bool { return memberCount(m) == 2 && memberCount(other) == 2 })
-		assert.Empty(t, events.of(marshal.HistoryDiffers))
+		assert.Empty(t, events.Of(marshal.HistoryDiffers))
 	})
 }
 

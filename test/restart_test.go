@@ -91,8 +91,8 @@ func TestGracefulRestartLosesNoClaimAndRepeatsNoMessage(t *testing.T) {
 				m.Terminate()
 
 				wg.Wait()
-				<-heard.done
-				assert.Empty(t, heard.of(marshal.DrainCut, marshal.ClaimLost))
+				<-heard.Done
+				assert.Empty(t, heard.Of(marshal.DrainCut, marshal.ClaimLost))
 			}
 			mu.Lock()
 			defer mu.Unlock()
@@ -164,10 +164,10 @@ func TestTwoLiveProcessesWithOneClientIDAreTwoMembers(t *testing.T) {
 		r.verify()
 		const says = "uses this client ID"
 		eventually(t, "one warning from each process", func() bool { return saidP.Count("warning", says) == 1 && saidQ.Count("warning", says) == 1 })
-		heardP.wait(t, marshal.ClientIDInUse)
-		assert.Len(t, heardP.of(marshal.ClientIDInUse), 1)
-		assert.LessOrEqual(t, len(heardQ.of(marshal.ClientIDInUse)), 1, "q may have emitted the event before the recorder was attached")
-		assert.Empty(t, append(heardP.of(marshal.MemberEvicted, marshal.ClaimLost), heardQ.of(marshal.MemberEvicted, marshal.ClaimLost)...))
+		heardP.Wait(t, marshal.ClientIDInUse)
+		assert.Len(t, heardP.Of(marshal.ClientIDInUse), 1)
+		assert.LessOrEqual(t, len(heardQ.Of(marshal.ClientIDInUse)), 1, "q may have emitted the event before the recorder was attached")
+		assert.Empty(t, append(heardP.Of(marshal.MemberEvicted, marshal.ClaimLost), heardQ.Of(marshal.MemberEvicted, marshal.ClaimLost)...))
 	})
 }
 
@@ -244,8 +244,8 @@ func TestClaimsAreRenewedHoweverTheyWereAcquired(t *testing.T) {
 			for i, k := range q.State().Keys {
 				assert.Equal(t, before[i].Epoch, k.Epoch, "%s/%d", k.Topic, k.Partition)
 			}
-			assert.Zero(t, kq.count())
-			assert.Empty(t, heard.of(marshal.HandOutSuspended, marshal.ClaimLost))
+			assert.Zero(t, kq.Count())
+			assert.Empty(t, heard.Of(marshal.HandOutSuspended, marshal.ClaimLost))
 			for r, err := range b.readOnlyCluster().Log(within(t, patience), testGroup) {
 				require.NoError(t, err)
 				for _, c := range r.Changes {
@@ -268,19 +268,15 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 	whole := marshal.ConsumerOptions{ClaimEntireTopic: true, CommitInterval: 20 * time.Millisecond}
 	// checkOneOwnerPerToken checks that no two collectors saw the same fencing token, and that there
 	// are no more tokens than collectors.
-	checkOneOwnerPerToken := func(t *testing.T, ks ...*collector) {
+	checkOneOwnerPerToken := func(t *testing.T, ks ...*testenv.Collector) {
 		owner := map[int64]int{}
 		for i, k := range ks {
-			k.mu.Lock()
-			for _, tokens := range k.tokens {
-				for _, token := range tokens {
-					if was, known := owner[token]; known {
-						require.Equal(t, was, i, "token %d", token)
-					}
-					owner[token] = i
+			for _, token := range k.Tokens() {
+				if was, known := owner[token]; known {
+					require.Equal(t, was, i, "token %d", token)
 				}
+				owner[token] = i
 			}
-			k.mu.Unlock()
 		}
 		assert.LessOrEqual(t, len(owner), len(ks), "expected at most one token for each owner of the topic")
 	}
@@ -289,7 +285,7 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 		p := b.marshaler("p")
 		c := b.consumer(p, whole, "t")
 		k := collect(t, c)
-		eventually(t, "all messages", func() bool { return k.count() == 60 })
+		eventually(t, "all messages", func() bool { return k.Count() == 60 })
 		held := partitionState(p, "t", -1)
 		x := b.NewFakeMember(3)
 		x.Join("x")
@@ -297,7 +293,7 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 			x.Claim(lease.Key{Topic: "t", Partition: id})
 		}
 		b.ProduceNumbered("t", 6, 10, 10)
-		eventually(t, "the new messages", func() bool { return k.count() == 120 })
+		eventually(t, "the new messages", func() bool { return k.Count() == 120 })
 		assert.Equal(t, held.Epoch, partitionState(p, "t", -1).Epoch)
 		assert.Equal(t, 1, claimCount(p))
 		for _, i := range p.State().Instances {
@@ -311,7 +307,7 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 		c := b.consumer(p, whole, "t")
 		heard := listen(t, c)
 		kp := collect(t, c)
-		eventually(t, "all messages", func() bool { return kp.count() == 60 })
+		eventually(t, "all messages", func() bool { return kp.Count() == 60 })
 		told := c.TopicClaims()
 		require.Equal(t, map[string]bool{"t": true}, <-told)
 		kq := collect(t, b.consumer(q, whole, "t"))
@@ -319,19 +315,19 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 		b.Faults().Add(testutil.Fault{Client: "p", Keys: testutil.Writes, Do: testutil.Drop})
 		b.ProduceNumbered("t", 6, 10, 10)
 		eventually(t, "q to own the topic", func() bool { return partitionState(q, "t", -1).Client == "q" })
-		eventually(t, "the remaining messages and a ClaimLost event", func() bool { return kp.count()+kq.count() >= 120 && len(heard.of(marshal.ClaimLost)) > 0 })
+		eventually(t, "the remaining messages and a ClaimLost event", func() bool { return kp.Count()+kq.Count() >= 120 && len(heard.Of(marshal.ClaimLost)) > 0 })
 		require.Equal(t, map[string]bool{}, <-told, "TopicClaims must report the loss in one update")
 		b.Faults().Clear()
 		b.ProduceNumbered("t", 6, 20, 10)
 		eventually(t, "q to read the newest messages", func() bool {
 			for id := range int32(6) {
-				if at := kq.offsets("t", id); len(at) == 0 || at[len(at)-1] != 29 {
+				if at := kq.Offsets("t", id); len(at) == 0 || at[len(at)-1] != 29 {
 					return false
 				}
 			}
 			return true
 		})
-		lost := heard.of(marshal.ClaimLost)
+		lost := heard.Of(marshal.ClaimLost)
 		require.Len(t, lost, 1, "expected one ClaimLost event for the whole topic")
 		assert.Equal(t, []any{"t", int32(-1)}, []any{lost[0].Topic, lost[0].Partition})
 		checkOneOwnerPerToken(t, kp, kq)
@@ -348,9 +344,9 @@ func TestWholeTopicClaimIsLostAsAWhole(t *testing.T) {
 		o := whole
 		o.FastReclaim = true
 		k := collect(t, b.consumer(p, o, "t"))
-		eventually(t, "the sixth partition's messages", func() bool { return k.count() >= 10 })
+		eventually(t, "the sixth partition's messages", func() bool { return k.Count() >= 10 })
 		b.ProduceNumbered("t", 6, 10, 10)
-		eventually(t, "all messages, under one claim", func() bool { return k.count() == 70 && claimCount(p) == 1 })
+		eventually(t, "all messages, under one claim", func() bool { return k.Count() == 70 && claimCount(p) == 1 })
 		checkOneOwnerPerToken(t, k)
 		assert.Equal(t, "p", partitionState(p, "t", -1).Client)
 	})

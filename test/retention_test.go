@@ -76,16 +76,16 @@ func TestFallingBehindRetentionIsReportedOnceAndConsumingResumes(t *testing.T) {
 			}
 			require.Len(t, gaps, 1)
 			assert.EqualValues(t, 500, gaps[0][1])
-			heard.wait(t, marshal.OffsetChanged)
-			changed := heard.of(marshal.OffsetChanged)
+			heard.Wait(t, marshal.OffsetChanged)
+			changed := heard.Of(marshal.OffsetChanged)
 			require.Len(t, changed, 1, "expected one OffsetChanged event")
 			assert.EqualValues(t, 500, changed[0].Offset)
 			text := fmt.Sprintf("offset %d of t/0 is no longer in the log; skipping to 500", gaps[0][0])
 			assert.Contains(t, changed[0].Text, text, "the event must name both ends of the gap")
 			eventually(t, "one warning", func() bool { return seen.Count("warning", text) == 1 })
 			assert.Equal(t, epoch, partitionState(p, "t", 0).Epoch, "the consumer must keep its claim")
-			assert.Empty(t, heard.of(marshal.ClaimLost, marshal.ClaimReleased, marshal.PartitionFailed))
-			assert.Zero(t, idle.count())
+			assert.Empty(t, heard.Of(marshal.ClaimLost, marshal.ClaimReleased, marshal.PartitionFailed))
+			assert.Zero(t, idle.Count())
 			b.WaitCommitted("t", 0, 1000)
 			assert.Zero(t, c.Lag())
 		})
@@ -105,7 +105,7 @@ func TestRecreatedTopicIsReadFromItsBeginning(t *testing.T) {
 					m := b.marshaler("a")
 					c := b.consumer(m, o, "t")
 					k := collect(t, c)
-					eventually(t, "the original topic's messages", func() bool { return k.count() == 1000 })
+					eventually(t, "the original topic's messages", func() bool { return k.Count() == 1000 })
 					b.WaitCommitted("t", 0, 1000)
 					negative := false
 					watch := func(c *marshal.Consumer) {
@@ -127,19 +127,19 @@ func TestRecreatedTopicIsReadFromItsBeginning(t *testing.T) {
 						c = b.consumer(m, o, "t")
 						k = collect(t, c)
 					}
-					eventually(t, "the re-created topic's messages", func() bool { watch(c); return k.count() >= was+first })
+					eventually(t, "the re-created topic's messages", func() bool { watch(c); return k.Count() >= was+first })
 					eventually(t, "Position to reach the end of the re-created topic", func() bool {
 						watch(c)
 						at, held := c.Position("t", 0)
 						return held && at == int64(first)
 					})
 					b.ProduceNumbered("t", 1, first, 2000)
-					eventually(t, "the later messages", func() bool { watch(c); return k.count() >= was+first+2000 })
-					assert.Equal(t, upTo(int64(first)+2000), k.offsets("t", 0)[was:], "each message must be delivered once")
+					eventually(t, "the later messages", func() bool { watch(c); return k.Count() >= was+first+2000 })
+					assert.Equal(t, upTo(int64(first)+2000), k.Offsets("t", 0)[was:], "each message must be delivered once")
 					b.WaitCommitted("t", 0, int64(first)+2000)
 					assert.False(t, negative, "the lag must never be negative")
 					if !down {
-						heard.waitText(t, marshal.TopicChanged, "was re-created")
+						heard.WaitText(t, marshal.TopicChanged, "was re-created")
 					}
 				})
 			})
@@ -208,7 +208,7 @@ func TestOffsetGapAtEndOfBatchIsSkippedInOneStep(t *testing.T) {
 			assert.Less(t, before, 30, "too many fetches to cross the gap")
 			eventually(t, "three more fetches at the end of the partition", func() bool { return fetches() >= before+3 })
 			assert.Greater(t, time.Since(at), poll, "fetches at the end of the partition must wait for MaxWait")
-			assert.Empty(t, heard.of(marshal.ClaimLost, marshal.ClaimReleased, marshal.ClaimGivenUp, marshal.ClaimStalled))
+			assert.Empty(t, heard.Of(marshal.ClaimLost, marshal.ClaimReleased, marshal.ClaimGivenUp, marshal.ClaimStalled))
 		})
 	}
 }
@@ -247,7 +247,7 @@ func TestLagIsZeroAfterATransactionMarker(t *testing.T) {
 				require.NoError(t, beats.Wait(within(t, patience), 8), "expected heartbeats for several times StallTimeout")
 				assert.Zero(t, c.Lag())
 				assert.NoError(t, c.Healthy())
-				assert.Empty(t, heard.of(marshal.ClaimLost, marshal.ClaimReleased, marshal.ClaimStalled, marshal.ClaimGivenUp))
+				assert.Empty(t, heard.Of(marshal.ClaimLost, marshal.ClaimReleased, marshal.ClaimStalled, marshal.ClaimGivenUp))
 				m.Terminate()
 				c = b.consumer(b.marshaler("b"), o, "t")
 				eventually(t, "the next owner to start the partition", func() bool { _, held := c.Position("t", 0); return held })

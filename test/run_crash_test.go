@@ -274,8 +274,8 @@ func TestRunDoesNotCountACrashIfTheWorkerReconnects(t *testing.T) {
 			eventually(t, client+" to call the handler", func() bool { return calls.Load() > before })
 			return m
 		}
-		b.crash(start("first"))
-		b.crash(start("second"))
+		b.Crash(start("first"))
+		b.Crash(start("second"))
 		for _, client := range []string{"third", "fourth"} {
 			m := start(client)
 			cut := b.Faults().Add(testutil.Fault{Client: client, Do: testutil.Cut})

@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
@@ -96,7 +97,7 @@ func TestADeadLetterThatOnlyFitsCompressedIsWritten(t *testing.T) {
 		require.NoError(t, producer.ProduceSync(within(t, patience), &kgo.Record{Topic: "t", Value: value}).FirstErr())
 		w := b.runWorker("a", quickCommits, toDeadTopic, rejectAll)
 		w.awaitPosition(1)
-		deadLetter := fetchUncommitted(t, b.consumer(w.m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "dead"), 1)[0]
+		deadLetter := testenv.FetchUncommitted(t, b.consumer(w.m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "dead"), 1)[0]
 		assert.True(t, bytes.Equal(value, deadLetter.Value))
 	})
 }
@@ -147,7 +148,7 @@ func TestMessageThatIsDeadLetteredAgainHasNoDuplicateHeaders(t *testing.T) {
 		require.NoError(t, b.CreateTopic("dead", 1, nil))
 		w := b.runWorker("a", quickCommits, toDeadTopic, rejectAll)
 		deadLetters := b.consumer(w.m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "dead")
-		deadLetter := fetchUncommitted(t, deadLetters, 1)[0]
+		deadLetter := testenv.FetchUncommitted(t, deadLetters, 1)[0]
 		for range 3 {
 			copied := testutil.Message{Key: deadLetter.Key, Value: deadLetter.Value}
 			for _, h := range deadLetter.Headers {
@@ -155,7 +156,7 @@ func TestMessageThatIsDeadLetteredAgainHasNoDuplicateHeaders(t *testing.T) {
 			}
 			_, err := b.Produce("t", 0, copied)
 			require.NoError(t, err)
-			deadLetter = fetchUncommitted(t, deadLetters, 1)[0]
+			deadLetter = testenv.FetchUncommitted(t, deadLetters, 1)[0]
 		}
 		var got []string
 		for _, h := range deadLetter.Headers {

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -49,7 +50,7 @@ func TestRunWritesDeadLettersOverTLSAndSASL(t *testing.T) {
 	s := w.Stats()
 	assert.Equal(t, []int64{0, 1, 2}, []int64{s.Handled, s.Retried, s.DeadLettered})
 
-	deadLetters := fetchUncommitted(t, b.consumer(w.m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "dead"), 2)
+	deadLetters := testenv.FetchUncommitted(t, b.consumer(w.m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "dead"), 2)
 	got := []string{string(deadLetters[0].Key), string(deadLetters[0].Value)}
 	for _, h := range deadLetters[0].Headers {
 		got = append(got, fmt.Sprintf("%s=%s", h.Key, h.Value))
@@ -109,7 +110,7 @@ func TestRunSurvivesAHungDeadLetterWrite(t *testing.T) {
 		b.produceKeys(0, "b")
 		w.awaitHandled(1)
 		w.stop()
-		events.wait(t, marshal.DrainCut)
+		events.Wait(t, marshal.DrainCut)
 		assert.Zero(t, w.Stats().DeadLettered)
 		assert.False(t, w.logs.Has("warning", "still running"))
 	})

@@ -102,7 +102,7 @@ func TestRunResumesInOrderWhenADrainIsCancelled(t *testing.T) {
 		events := listen(t, w)
 		calls := w.expect(0, 0, 1, 1)
 		other := b.runWorker("b", endlessDrain, marshal.RunOptions{}, nil)
-		draining := events.wait(t, marshal.ClaimDraining).Partition
+		draining := events.Wait(t, marshal.ClaimDraining).Partition
 		for _, call := range calls[2:] {
 			if call.Partition == draining {
 				call.result <- nil
@@ -129,7 +129,7 @@ func TestRunStallTimeoutAppliesOnlyToRunningHandlers(t *testing.T) {
 		calls[0].result <- errDeclined
 		assert.ErrorIs(t, w.awaitProblem("at offset 1 for"), marshal.ErrStalled)
 		b.runWorker("b", quickCommits, marshal.RunOptions{}, failFirst(nil)).awaitPosition(2)
-		assert.EqualValues(t, 1, events.wait(t, marshal.ClaimGivenUp).Offset)
+		assert.EqualValues(t, 1, events.Wait(t, marshal.ClaimGivenUp).Offset)
 		assert.Error(t, calls[1].ctx.Err())
 		healthy(t, w) // the hung handler does not use up Concurrency
 	})
@@ -155,8 +155,8 @@ func TestRunWarnsOfAHungHandlerByDefault(t *testing.T) {
 		w := b.runWorker("a", marshal.ConsumerOptions{MaxInFlight: 2}, marshal.RunOptions{RetryBackoffMin: time.Hour}, nil)
 		events := listen(t, w)
 		w.expect(0, 1)[0].result <- errDeclined
-		require.Eventually(t, func() bool { return len(events.of(marshal.ClaimStalled)) > 0 }, 20*time.Second+patience, 100*time.Millisecond)
-		assert.EqualValues(t, 1, events.of(marshal.ClaimStalled)[0].Offset)
+		require.Eventually(t, func() bool { return len(events.Of(marshal.ClaimStalled)) > 0 }, 20*time.Second+patience, 100*time.Millisecond)
+		assert.EqualValues(t, 1, events.Of(marshal.ClaimStalled)[0].Offset)
 		assert.NotErrorIs(t, w.awaitProblem("the handler of offset 1"), marshal.ErrStalled)
 		assert.Equal(t, http.StatusOK, probeStatus(w.m.LivenessHandler()))
 	})
@@ -168,7 +168,7 @@ func TestRunReturnsWhileKafkaIsUnreachable(t *testing.T) {
 			b := runEnv(t, "a", "b")
 			w := b.runWorker("a", marshal.ConsumerOptions{DrainTimeout: 50 * time.Millisecond}, marshal.RunOptions{KeepPartitions: keep}, nil)
 			calls := w.expect(0, 1)
-			b.crash(w.m)
+			b.Crash(w.m)
 			defer b.Faults().Clear()
 			calls[0].result <- nil
 			w.cancel()

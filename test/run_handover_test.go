@@ -34,7 +34,7 @@ func TestRunCrashRepeatsOnlyWorkSinceTheLastHeartbeat(t *testing.T) {
 			w.awaitHandled(int64(i + 1))
 		}
 		require.NoError(t, w.Flush(within(t, patience)))
-		b.crash(w.m)
+		b.Crash(w.m)
 		defer b.Faults().Clear()
 		calls[4].result <- nil
 

@@ -75,7 +75,7 @@ func (b *seekEnv) keepBusy(d time.Duration) {
 
 // firstOffsets reads consumers, and returns the first offset that each partition delivers.
 func (b *seekEnv) firstOffsets(consumers ...*marshal.Consumer) (first []int64) {
-	var collectors []*collector
+	var collectors []*testenv.Collector
 	for _, c := range consumers {
 		collectors = append(collectors, collect(b.t, c))
 	}
@@ -83,7 +83,7 @@ func (b *seekEnv) firstOffsets(consumers ...*marshal.Consumer) (first []int64) {
 	for p := range int32(seekPartitions) {
 		var offsets []int64
 		for _, k := range collectors {
-			offsets = append(offsets, k.offsets("t", p)...)
+			offsets = append(offsets, k.Offsets("t", p)...)
 		}
 		require.NotEmpty(b.t, offsets, "partition %d delivers nothing", p)
 		first = append(first, offsets[0])
@@ -218,7 +218,7 @@ func TestOnAssignedSeeksAgainOnceItsPartitionHasMoved(t *testing.T) {
 		require.NoError(t, c.Seek(t.Context(), "t", 0, 7))
 		time.Sleep(time.Second)
 		for p := range int32(seekPartitions) {
-			assert.Equal(t, slices.Repeat(testenv.UpTo(seekBacklog), 2), k.offsets("t", p), "the hook has discarded its state, and needs every message")
+			assert.Equal(t, slices.Repeat(testenv.UpTo(seekBacklog), 2), k.Offsets("t", p), "the hook has discarded its state, and needs every message")
 		}
 	})
 }
@@ -265,7 +265,7 @@ func TestOnAssignedThatKeepsSeekingIsReported(t *testing.T) {
 				return hook(ctx, c, claim)
 			})
 			events := listen(t, c)
-			events.waitText(t, marshal.Trouble, "keeps seeking")
+			events.WaitText(t, marshal.Trouble, "keeps seeking")
 			assert.ErrorContains(t, c.Healthy(), "keeps seeking")
 			repaired.Store(true)
 			healthy(t, c)

@@ -39,12 +39,12 @@ func TestSeekOfAnOwnPartitionInvalidatesMessagesInFlightAndRedelivers(t *testing
 			require.ErrorIs(t, held[0].Commit(), marshal.ErrClaimLost, "a seek must invalidate the messages in flight")
 			require.Error(t, held[0].Context().Err())
 			k := collect(t, c)
-			eventually(t, "delivery from the new offset", func() bool { return len(k.offsets("t", 0)) == 7 })
-			assert.Equal(t, upTo(10)[3:], k.offsets("t", 0))
-			assert.Greater(t, k.token("t", 0), held[0].Token(), "the fencing token must increase")
+			eventually(t, "delivery from the new offset", func() bool { return len(k.Offsets("t", 0)) == 7 })
+			assert.Equal(t, upTo(10)[3:], k.Offsets("t", 0))
+			assert.Greater(t, k.Token("t", 0), held[0].Token(), "the fencing token must increase")
 			if whole {
 				require.ErrorIs(t, held[1].Commit(), marshal.ErrClaimLost, "all partitions of a whole-topic claim share one lease")
-				eventually(t, "the other partition to resume at its committed offset", func() bool { return len(k.offsets("t", 1)) == 10 })
+				eventually(t, "the other partition to resume at its committed offset", func() bool { return len(k.Offsets("t", 1)) == 10 })
 			} else {
 				require.NoError(t, held[1].Commit(), "a seek must not affect other partitions")
 			}
@@ -67,16 +67,16 @@ func TestSeekOfAnotherMembersPartitionRestartsItUnderTheSameOwner(t *testing.T) 
 		eventually(t, "balance", func() bool { return claimCount(m1) == 2 && claimCount(m2) == 2 })
 		collect(t, c1)
 		k2 := collect(t, c2)
-		eventually(t, "all messages to be read", func() bool { return c1.Lag() == 0 && c2.Lag() == 0 && k2.count() >= 200 })
+		eventually(t, "all messages to be read", func() bool { return c1.Lag() == 0 && c2.Lag() == 0 && k2.Count() >= 200 })
 		var p int32
 		eventually(t, "a to see a partition that b owns", func() bool {
 			p = (p + 1) % 4
 			return ownerOf(m1, "t", p) == "b"
 		})
-		n := len(k2.offsets("t", p))
+		n := len(k2.Offsets("t", p))
 		require.NoError(t, c1.Seek(ctx, "t", p, 60))
-		eventually(t, "b to resume at the new offset", func() bool { return len(k2.offsets("t", p)) == n+40 })
-		assert.Equal(t, upTo(100)[60:], k2.offsets("t", p)[n:])
+		eventually(t, "b to resume at the new offset", func() bool { return len(k2.Offsets("t", p)) == n+40 })
+		assert.Equal(t, upTo(100)[60:], k2.Offsets("t", p)[n:])
 		assert.Equal(t, "b", ownerOf(m1, "t", p), "b must keep the partition")
 		assert.False(t, seen.Has("warning", "claim lost"), "a seek must not be logged as a lost claim")
 		eventually(t, "b to log the seek", func() bool { return seen.Has("info", "was set to 60 by a") })
@@ -165,8 +165,8 @@ func TestSeekOfAnUnownedPartitionSetsWhereTheNextOwnerStarts(t *testing.T) {
 		assert.EqualValues(t, 4, offset, "the offset must be committed to Kafka, where lag tools see it")
 		assert.Contains(t, metadata, "client=a")
 		k := collect(t, b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t"))
-		eventually(t, "the next owner to start at the new offset", func() bool { return len(k.offsets("t", free)) == 6 })
-		assert.Equal(t, upTo(10)[4:], k.offsets("t", free))
+		eventually(t, "the next owner to start at the new offset", func() bool { return len(k.Offsets("t", free)) == 6 })
+		assert.Equal(t, upTo(10)[4:], k.Offsets("t", free))
 	})
 }
 
@@ -224,13 +224,13 @@ func TestSeekOverridesAnEarlierExternalOffsetCommit(t *testing.T) {
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
 		k := collect(t, c)
-		eventually(t, "all messages", func() bool { return k.count() == 10 && c.Lag() == 0 })
+		eventually(t, "all messages", func() bool { return k.Count() == 10 && c.Lag() == 0 })
 		require.NoError(t, c.Flush(ctx))
 		set := []kafka.Committed{{Topic: "t", Offset: 2, Metadata: "by hand, while the group runs"}}
 		require.NoError(t, b.Client().CommitOffsets(ctx, testGroup, set))
 		require.NoError(t, c.Seek(ctx, "t", 0, 8))
-		eventually(t, "offsets 8 and 9 to be redelivered", func() bool { return k.count() >= 12 })
-		assert.Equal(t, append(upTo(10), 8, 9), k.offsets("t", 0))
+		eventually(t, "offsets 8 and 9 to be redelivered", func() bool { return k.Count() >= 12 })
+		assert.Equal(t, append(upTo(10), 8, 9), k.Offsets("t", 0))
 		b.WaitCommitted("t", 0, 10)
 	})
 }
@@ -243,7 +243,7 @@ func TestSeekThatTimesOutTakesEffectAfterTheOutage(t *testing.T) {
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		k := collect(t, c)
-		eventually(t, "all messages", func() bool { return k.count() == 10 && c.Lag() == 0 })
+		eventually(t, "all messages", func() bool { return k.Count() == 10 && c.Lag() == 0 })
 		require.NoError(t, c.Flush(within(t, patience)))
 		was := m.State().Keys[0].Epoch
 		fault := b.Faults().Add(testutil.Fault{Client: "a", Keys: []kmsg.Key{kmsg.Produce}, Do: testutil.Freeze})
@@ -254,7 +254,7 @@ func TestSeekThatTimesOutTakesEffectAfterTheOutage(t *testing.T) {
 		require.ErrorContains(t, err, "t/0")
 		assert.Less(t, time.Since(began), 5*time.Second)
 		fault.Remove()
-		eventually(t, "the seek to take effect", func() bool { return m.State().Keys[0].Epoch > was && k.count() == 13 })
+		eventually(t, "the seek to take effect", func() bool { return m.State().Keys[0].Epoch > was && k.Count() == 13 })
 	})
 }
 
@@ -297,7 +297,7 @@ func TestSeekTimeChangesNothingIfListOffsetsFailsForOnePartition(t *testing.T) {
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
 		k := collect(t, c)
-		eventually(t, "all messages", func() bool { return k.count() == 20 })
+		eventually(t, "all messages", func() bool { return k.Count() == 20 })
 		before := m.State()
 		b.refuseListOffsets("t", 1)
 		err := c.SeekTime(within(t, patience), "t", time.Unix(0, 0))
@@ -498,7 +498,7 @@ func TestRandomSeeksAndConsumerRestartsResumeAtExactOffsets(t *testing.T) {
 func TestSeekOverridesAnExternalCommitWithoutALiveOwner(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		for next, end := range map[string]func(b *testEnv, m *marshal.Marshaler, c *marshal.Consumer){
-			"b": func(b *testEnv, m *marshal.Marshaler, _ *marshal.Consumer) { b.crash(m) },
+			"b": func(b *testEnv, m *marshal.Marshaler, _ *marshal.Consumer) { b.Crash(m) },
 			"a": func(_ *testEnv, m *marshal.Marshaler, c *marshal.Consumer) { c.Terminate(false); m.Terminate() }, // reserves the partition for the next process with this client ID
 		} {
 			b := newEnv(t)
@@ -506,7 +506,7 @@ func TestSeekOverridesAnExternalCommitWithoutALiveOwner(t *testing.T) {
 			m := b.marshaler("a")
 			c := b.consumer(m, quickCommits, "t")
 			k := collect(t, c)
-			eventually(t, "all messages", func() bool { return k.count() == 10 })
+			eventually(t, "all messages", func() bool { return k.Count() == 10 })
 			require.NoError(t, c.Flush(within(t, patience)))
 			end(b, m, c)
 			tool := b.marshaler("tool")
@@ -514,8 +514,8 @@ func TestSeekOverridesAnExternalCommitWithoutALiveOwner(t *testing.T) {
 			require.NoError(t, tool.Seek(within(t, patience), "t", 0, 7))
 			tool.Terminate()
 			k = collect(t, b.consumer(b.marshaler(next), quickCommits, "t"))
-			eventually(t, "three messages", func() bool { return k.count() >= 3 })
-			assert.Equal(t, []int64{7, 8, 9}, k.offsets("t", 0), "the next owner is %s", next)
+			eventually(t, "three messages", func() bool { return k.Count() >= 3 })
+			assert.Equal(t, []int64{7, 8, 9}, k.Offsets("t", 0), "the next owner is %s", next)
 		}
 	})
 }

@@ -431,7 +431,7 @@ func TestNextConsumerResumesPartitionsAfterCloseTimesOut(t *testing.T) {
 			cancel()
 			frozen.Remove()
 			k, _ := readAll(t, b.consumer(m, marshal.ConsumerOptions{}, "t"))
-			eventually(t, name, func() bool { return k.count() == 40 })
+			eventually(t, name, func() bool { return k.Count() == 40 })
 		}
 	})
 }
@@ -447,7 +447,7 @@ func TestRestartGraceIsPerConsumer(t *testing.T) {
 		require.True(t, short.Terminate(false))
 		require.True(t, long.Terminate(false))
 		k := collect(t, b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t", "u"))
-		eventually(t, "the messages of the topic with the shorter RestartGrace", func() bool { return k.count() == 40 })
+		eventually(t, "the messages of the topic with the shorter RestartGrace", func() bool { return k.Count() == 40 })
 		eventually(t, "the first owner has read its release", func() bool { return claimCount(m) <= 4 })
 		assert.Equal(t, 4, claimCount(m), "the other topic must still be reserved")
 	})
@@ -487,7 +487,7 @@ func TestCallsAfterTerminateStillLog(t *testing.T) {
 		log, seen := testenv.CaptureLogs(t)
 		m := b.marshaler("a", marshal.WithLogger(log))
 		c := b.consumer(m, marshal.ConsumerOptions{}, "t")
-		require.NoError(t, fetchUncommitted(t, c, 1)[0].Commit())
+		require.NoError(t, testenv.FetchUncommitted(t, c, 1)[0].Commit())
 		m.Terminate()
 		m.PrintState()
 		c.PrintState()

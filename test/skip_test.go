@@ -23,12 +23,12 @@ func TestSkipFinishesExactlyItsMessage(t *testing.T) {
 			simulateSubtest(t, fmt.Sprint(reader, " strict=", strict), func(t *testing.T) {
 				b := runEnv(t, cycleKeys(6, 1)...)
 				c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{StrictOrdering: strict, ClaimEntireTopic: reader == "fetch"}, "t")
-				poison, events := fetchUncommitted(t, c, 1)[0], listen(t, c)
+				poison, events := testenv.FetchUncommitted(t, c, 1)[0], listen(t, c)
 				if reader == "channel" && !strict {
 					eventually(t, "offset 1 in the channel", func() bool { return len(c.ConsumeChannel()) == 1 })
 				}
 				b.onCall().skip(3, 3, 5, 1, 0)
-				assert.EqualValues(t, 3, events.wait(t, marshal.MessageSkipped).Offset)
+				assert.EqualValues(t, 3, events.Wait(t, marshal.MessageSkipped).Offset)
 
 				var got []int64
 				for len(got) < 2 {
@@ -37,7 +37,7 @@ func TestSkipFinishesExactlyItsMessage(t *testing.T) {
 					case "channel":
 						batch.Messages = []marshal.Message{*awaitValue(t, c.ConsumeChannel(), "a message")}
 					case "fetch":
-						batch.Messages = []marshal.Message{*fetchUncommitted(t, c, 1)[0]}
+						batch.Messages = []marshal.Message{*testenv.FetchUncommitted(t, c, 1)[0]}
 					default:
 						batch = *firstOf(t, c.Batches(within(t, patience)))
 					}
@@ -51,7 +51,7 @@ func TestSkipFinishesExactlyItsMessage(t *testing.T) {
 				assert.Equal(t, []int64{2, 4}, got)
 				rest := collect(t, c)
 				b.WaitCommitted("t", 0, 6)
-				assert.Zero(t, rest.count())
+				assert.Zero(t, rest.Count())
 				assert.NoError(t, poison.Commit(), "a late commit is harmless")
 			})
 		}
@@ -152,7 +152,7 @@ func TestSkipSurvivesAnOwnerChangeButNotASeek(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		b := runEnv(t, cycleKeys(6, 1)...)
 		first := b.marshaler("a")
-		fetchUncommitted(t, b.consumer(first, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "t"), 2)
+		testenv.FetchUncommitted(t, b.consumer(first, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, "t"), 2)
 		op := b.onCall()
 		op.skip(1)
 		heal := b.cutOff(first)
@@ -162,7 +162,7 @@ func TestSkipSurvivesAnOwnerChangeButNotASeek(t *testing.T) {
 
 		c := b.consumer(watcher, marshal.ConsumerOptions{}, "t")
 		offsets := func(n int) (got []int64) {
-			for _, m := range fetchUncommitted(t, c, n) {
+			for _, m := range testenv.FetchUncommitted(t, c, n) {
 				got = append(got, m.Offset)
 			}
 			return got
@@ -241,7 +241,7 @@ func TestSkipMovesPastUndecodableRecords(t *testing.T) {
 			assert.Equal(t, test.bad[0], errs.first().Offset)
 			b.onCall().skip(test.bad...)
 			b.WaitCommitted("t", 0, 5)
-			assert.Equal(t, test.want, got.offsets("t", 0))
+			assert.Equal(t, test.want, got.Offsets("t", 0))
 			eventually(t, "recovery", func() bool { return c.Healthy() == nil })
 		})
 	}

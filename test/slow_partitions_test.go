@@ -122,7 +122,7 @@ func TestSilentPartitionIsReportedAndRecovers(t *testing.T) {
 			k := collect(t, cons)
 			b.ProduceNumbered("t", c.partitions, 0, 10)
 			n := int(c.partitions)
-			eventually(t, "all messages", func() bool { return k.count() == 10*n })
+			eventually(t, "all messages", func() bool { return k.Count() == 10*n })
 			epoch := partitionState(m, "t", 3).Epoch
 			end := c.fault(b)
 			written := 10
@@ -131,9 +131,9 @@ func TestSilentPartitionIsReportedAndRecovers(t *testing.T) {
 				written += 10
 			}
 			more()
-			eventually(t, "the other partitions to continue", func() bool { return k.count() >= 20*(n-1)+10 })
+			eventually(t, "the other partitions to continue", func() bool { return k.Count() >= 20*(n-1)+10 })
 			if !c.selfHeals {
-				assert.Equal(t, upTo(10), k.offsets("t", 3))
+				assert.Equal(t, upTo(10), k.Offsets("t", 3))
 				eventually(t, "a warning", func() bool { return seen.Has("warning", c.warning) })
 				assert.ErrorContains(t, cons.Healthy(), "t/3")
 				if c.warning[0] == 't' { // only if the warning is about one partition; otherwise the whole broker hangs, so the lag cannot be measured
@@ -143,11 +143,11 @@ func TestSilentPartitionIsReportedAndRecovers(t *testing.T) {
 				}
 				end()
 			}
-			eventually(t, "all messages", func() bool { return k.count() == written*n })
+			eventually(t, "all messages", func() bool { return k.Count() == written*n })
 			if c.selfHeals {
 				end()
 			}
-			assert.Equal(t, upTo(int64(written)), k.offsets("t", 3), "each message must be delivered once, in order")
+			assert.Equal(t, upTo(int64(written)), k.Offsets("t", 3), "each message must be delivered once, in order")
 			assert.Equal(t, epoch, partitionState(m, "t", 3).Epoch, "the claim must be kept")
 		})
 	}
@@ -184,10 +184,10 @@ func TestSlowFetchDownloadIsNotReportedAsStuck(t *testing.T) {
 		m := b.marshaler("a", narrow, marshal.WithLogger(log), marshal.WithLease(marshal.LeaseTTL, 0))
 		k := collect(t, b.consumer(m, marshal.ConsumerOptions{LagInterval: 100 * time.Millisecond}, "t"))
 		b.produceKeys(0, "first")
-		eventually(t, "the first message", func() bool { return k.count() == 1 })
+		eventually(t, "the first message", func() bool { return k.Count() == 1 })
 		b.produceSized(0, 600_000, "six seconds")
 		time.Sleep(7 * time.Second)
-		assert.Equal(t, 2, k.count())
+		assert.Equal(t, 2, k.Count())
 		assert.False(t, seen.Has("warning", "is stuck at"))
 	})
 }
@@ -250,23 +250,23 @@ func TestOnlyAStalledMessageReleasesAPartition(t *testing.T) {
 				})
 			}
 			if c.givenUp {
-				given := heard.wait(t, marshal.ClaimGivenUp)
+				given := heard.Wait(t, marshal.ClaimGivenUp)
 				assert.Greater(t, given.Time.Sub(began), timeout)
 				assert.Less(t, time.Since(began), timeout+900*time.Millisecond, "expected the release within StallTimeout plus a CommitInterval")
 			}
 			if !c.read {
-				heard.wait(t, marshal.ClaimStalled)
+				heard.Wait(t, marshal.ClaimStalled)
 			}
 			wg.Wait()
 			<-ctx.Done()
 			assert.False(t, seen.Has("", "NaN") || seen.Has("", "Inf"))
 			if !c.givenUp {
-				assert.Empty(t, heard.of(marshal.ClaimGivenUp, marshal.ClaimLost, marshal.ClaimReleased))
-				assert.Len(t, heard.of(marshal.ClaimStalled), map[bool]int{true: 0, false: 1}[c.read], "ClaimStalled must be emitted only if the application does not read")
+				assert.Empty(t, heard.Of(marshal.ClaimGivenUp, marshal.ClaimLost, marshal.ClaimReleased))
+				assert.Len(t, heard.Of(marshal.ClaimStalled), map[bool]int{true: 0, false: 1}[c.read], "ClaimStalled must be emitted only if the application does not read")
 				assert.Equal(t, epoch, partitionState(m, "t", 0).Epoch)
 				return
 			}
-			assert.Len(t, heard.of(marshal.ClaimGivenUp), 1)
+			assert.Len(t, heard.Of(marshal.ClaimGivenUp), 1)
 			eventually(t, "b to own the partition", func() bool { return ownerOf(m, "t", 0) == "b" })
 		})
 	}
@@ -394,7 +394,7 @@ func TestSlowProcessingOfAMessageKeepsTheClaim(t *testing.T) {
 			epoch := partitionState(m, "t", 0).Epoch
 			beats := b.Faults().Add(testutil.Fault{Client: "a", Keys: testutil.Writes, Do: testutil.DelayAnswers, Delay: time.Microsecond})
 			require.NoError(t, beats.Wait(within(t, 2*patience), beatsPerLease+5), "heartbeats must continue while processing outlasts a lease")
-			assert.Zero(t, k.count(), "the other member must receive nothing")
+			assert.Zero(t, k.Count(), "the other member must receive nothing")
 			assert.Equal(t, epoch, partitionState(q, "t", 0).Epoch, "the claim remains")
 			require.NoError(t, msg.Context().Err())
 
@@ -407,8 +407,8 @@ func TestSlowProcessingOfAMessageKeepsTheClaim(t *testing.T) {
 			require.NoError(t, msg.Commit(), "Commit must succeed during the drain")
 			wg.Wait()
 			assert.ErrorIs(t, msg.Commit(), marshal.ErrClaimLost)
-			eventually(t, "b to read the remaining messages", func() bool { return k.count() == 9 })
-			assert.Equal(t, upTo(10)[1:], k.offsets("t", 0), "the committed message must not be redelivered")
+			eventually(t, "b to read the remaining messages", func() bool { return k.Count() == 9 })
+			assert.Equal(t, upTo(10)[1:], k.Offsets("t", 0), "the committed message must not be redelivered")
 		})
 	}
 }
@@ -422,7 +422,7 @@ func TestSlowPartitionLeavesBufferSpaceForOtherPartitions(t *testing.T) {
 		}
 		k := collectBut(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{MaxInFlight: 5, MaxBufferedBytes: 64 << 10, DrainTimeout: 50 * time.Millisecond}, "t"),
 			func(m *marshal.Message) bool { return m.Partition == 0 })
-		eventually(t, "all messages of the other partitions", func() bool { return k.count() == 6005 })
-		assert.Equal(t, upTo(5), k.offsets("t", 0))
+		eventually(t, "all messages of the other partitions", func() bool { return k.Count() == 6005 })
+		assert.Equal(t, upTo(5), k.Offsets("t", 0))
 	})
 }

@@ -35,8 +35,8 @@ func TestHealthyReportsAStallIfTheApplicationStopsReading(t *testing.T) {
 		assert.NoError(t, m.Healthy())
 		eventually(t, "Healthy to report the stall", func() bool { return errors.Is(c.Healthy(), marshal.ErrStalled) })
 		assert.ErrorContains(t, c.Healthy(), "the application is not reading: messages of t/0 have been ready for")
-		heard.wait(t, marshal.ClaimStalled)
-		assert.Len(t, heard.of(marshal.ClaimStalled), 1)
+		heard.Wait(t, marshal.ClaimStalled)
+		assert.Len(t, heard.Of(marshal.ClaimStalled), 1)
 		assert.Equal(t, 1, claimCount(m), "a consumer that stops reading must keep its partition")
 		read()
 		eventually(t, "Healthy to recover", func() bool { return c.Healthy() == nil })
@@ -62,7 +62,7 @@ func TestStallTimeoutMovesAPoisonMessageOnlyOnce(t *testing.T) {
 				o := stallOptions
 				o.ClaimEntireTopic = whole
 				var ms []*marshal.Marshaler
-				var ks []*collector
+				var ks []*testenv.Collector
 				poison := func(m *marshal.Message) bool { return m.Partition == 0 && m.Offset == 7 }
 				for i := range n {
 					log, seen := testenv.CaptureLogs(t)
@@ -101,7 +101,7 @@ func TestStallTimeoutMovesAPoisonMessageOnlyOnce(t *testing.T) {
 				eventually(t, "the other messages are handled", func() bool {
 					got := map[int64]bool{}
 					for _, k := range ks {
-						for _, offset := range k.offsets("t", 1) {
+						for _, offset := range k.Offsets("t", 1) {
 							got[offset] = true
 						}
 					}
@@ -110,7 +110,7 @@ func TestStallTimeoutMovesAPoisonMessageOnlyOnce(t *testing.T) {
 				testenv.WaitTicks(t, 20, stallOptions.StallTimeout/5)
 				assert.Equal(t, at.Epoch, partitionState(ms[0], "t", key).Epoch, "the partition must not move again")
 				for _, k := range ks {
-					k.stop()
+					k.Stop()
 				}
 				for _, m := range ms {
 					m.Terminate()
@@ -138,19 +138,19 @@ func TestStallTimeoutMovesPartitionsToAHealthyMember(t *testing.T) {
 			eventually(t, "the sick member to receive a message", func() bool { return hung.Load() > 0 })
 			o.StallTimeout, o.DrainTimeout = patience, patience // Give the healthy member long timeouts, so that a late commit causes neither a stall nor a redelivery.
 			k := collect(t, b.consumer(well, o, "t", "u"))
-			eventually(t, "the healthy member to handle all messages", func() bool { return k.count() >= 80 })
+			eventually(t, "the healthy member to handle all messages", func() bool { return k.Count() >= 80 })
 			end := 10
 			for ; claimCount(well) < claimsOfTwoTopics(whole); end++ { // balancing may have moved idle partitions back, so make those stall too
 				require.Less(t, end, 20)
 				b.ProduceNumbered("t", 4, end, 1)
 				b.ProduceNumbered("u", 4, end, 1)
-				eventually(t, "the healthy member to handle the new messages", func() bool { return k.count() >= 8*(end+1) })
+				eventually(t, "the healthy member to handle the new messages", func() bool { return k.Count() >= 8*(end+1) })
 			}
 			assert.True(t, seen.WaitFor("warning", "releasing the partition to well"))
 			assert.LessOrEqual(t, seen.Count("warning", "releasing the partition to well"), claimsOfTwoTopics(whole), "each partition may be released only once")
 			assert.False(t, seen.Has("warning", "releasing the partition to sick"))
 			for p := range int32(4) {
-				assert.Equal(t, upTo(int64(end)), k.offsets("t", p), "delivery must resume at the first uncommitted message")
+				assert.Equal(t, upTo(int64(end)), k.Offsets("t", p), "delivery must resume at the first uncommitted message")
 				b.WaitCommitted("t", p, int64(end))
 			}
 			sick.Terminate()

@@ -133,12 +133,12 @@ func TestStrayConsumerDoesNotChangeTheStartOffset(t *testing.T) {
 			b.requireStartAt(39, ignoring)
 		},
 		"the worker crashed before it noticed": func(b *testEnv, m *marshal.Marshaler, _ *marshal.Consumer, _ *kgo.Client) {
-			b.crash(m)
+			b.Crash(m)
 			b.requireStartAt(39, ignoring)
 		},
 		"the worker crashed after it noticed": func(b *testEnv, m *marshal.Marshaler, _ *marshal.Consumer, stray *kgo.Client) {
 			b.awaitRecord("sees another client")
-			b.crash(m)
+			b.Crash(m)
 			stray.Close()
 			b.requireStartAt(39, ignoring)
 		},
@@ -171,7 +171,7 @@ func TestOffsetResetAfterACrashIsAdoptedWithAWarning(t *testing.T) {
 		b := newEnv(t)
 		b.CreateFilled("t", 100)
 		m, _ := b.workerAt(39)
-		b.crash(m)
+		b.Crash(m)
 		b.commitOffset(kafka.Committed{Topic: "t", Offset: 9})
 		b.requireStartAt(9, "30 messages are repeated")
 		b.Faults().Clear()
@@ -212,7 +212,7 @@ func TestWorkersStandByUntilTheConsumerGroupHasLeft(t *testing.T) {
 				m.Terminate()
 			}
 			old := b.groupConsumer("t", 40)
-			standBy := func(client string) (*marshal.Marshaler, *collector) {
+			standBy := func(client string) (*marshal.Marshaler, *testenv.Collector) {
 				m := b.marshaler(client)
 				read := collect(t, b.consumer(m, marshal.ConsumerOptions{}, "t"))
 				eventually(t, "standby", func() bool { return strings.Contains(partitionState(m, "t", 0).Pending, "standing by") })
@@ -220,12 +220,12 @@ func TestWorkersStandByUntilTheConsumerGroupHasLeft(t *testing.T) {
 				return m, read
 			}
 			m, _ := standBy("a")
-			b.crash(m) // This worker only waited for the consumer group to leave, so the next worker must wait too.
+			b.Crash(m) // This worker only waited for the consumer group to leave, so the next worker must wait too.
 			_, read := standBy("b")
 			b.groupReads(old, 70)
 			old.Close()
-			eventually(t, "the remaining messages", func() bool { return read.count() >= 30 })
-			assert.Equal(t, upTo(100)[70:], read.offsets("t", 0))
+			eventually(t, "the remaining messages", func() bool { return read.Count() >= 30 })
+			assert.Equal(t, upTo(100)[70:], read.Offsets("t", 0))
 			b.Faults().Clear()
 		})
 	}
@@ -244,7 +244,7 @@ func TestConsumerGroupOnAnotherTopicNeitherStopsNorRewindsWorkers(t *testing.T) 
 		msg, err := b.consumer(m, marshal.ConsumerOptions{}, "t").ReadMessage(within(t, patience))
 		require.NoError(t, err)
 		require.EqualValues(t, 40, msg.Offset)
-		b.crash(m)
+		b.Crash(m)
 		b.requireStartAt(41, "")
 		b.Faults().Clear()
 	})
@@ -310,7 +310,7 @@ func TestReadCommittedStartsAndSeeksAtTheLastStableOffset(t *testing.T) {
 			produce()
 			require.NoError(t, producer.EndTransaction(t.Context(), kgo.TryCommit))
 			read := collect(t, c)
-			eventually(t, "the whole transaction", func() bool { return read.count() == 10 })
+			eventually(t, "the whole transaction", func() bool { return read.Count() == 10 })
 		})
 	}
 }
@@ -350,13 +350,13 @@ func TestTopicRecreatedAfterACrashIsReadFromItsStart(t *testing.T) {
 			first := b.consumer(crashed, marshal.ConsumerOptions{StartOffset: c.start(), MaximumClaims: c.maxClaims}, "t")
 			eventually(t, "the partitions to start", func() bool { return len(first.Stats().Partitions) == cmp.Or(c.maxClaims, 4) })
 			time.Sleep(time.Second)
-			b.crash(crashed)
+			b.Crash(crashed)
 			require.NoError(t, b.RecreateTopic("t", 4, nil))
 			b.ProduceNumbered("t", 4, 0, 25)
 			time.Sleep(time.Minute)
 
 			k := collect(t, b.consumer(b.marshaler("b"), marshal.ConsumerOptions{StartOffset: c.start()}, "t"))
-			eventually(t, "all messages", func() bool { return k.count() == 100 })
+			eventually(t, "all messages", func() bool { return k.Count() == 100 })
 		})
 	}
 }
@@ -394,7 +394,7 @@ func TestLoggerExplainsWhyARecreatedTopicIsReadFromItsStart(t *testing.T) {
 				m = b.marshaler("b", marshal.WithLogger(log))
 				k = collect(t, b.consumer(m, c.ConsumerOptions, c.topics...))
 			}
-			eventually(t, "all messages", func() bool { return k.count() == 10 })
+			eventually(t, "all messages", func() bool { return k.Count() == 10 })
 			m.Terminate()
 
 			usual, warnings := 1, 1 // Expected numbers of log lines. The first start always logs "starting at StartOffset".
@@ -444,9 +444,9 @@ func (b *testEnv) commitUpToAndStop(n int64, o marshal.ConsumerOptions) {
 	o.DrainTimeout = 20 * time.Millisecond
 	o.CommitInterval = time.Minute // only Terminate commits, and it waits for the response, so no commit can reach Kafka later
 	k := collectBut(b.t, b.consumer(m, o, "t"), func(m *marshal.Message) bool { return m.Offset >= n })
-	eventually(b.t, "all messages", func() bool { return k.count() == 30 })
+	eventually(b.t, "all messages", func() bool { return k.Count() == 30 })
 	m.Terminate()
-	k.stop()
+	k.Stop()
 }
 
 // requireResumeAt adds one message to each partition, starts a consumer, and requires that each
@@ -461,9 +461,9 @@ func (b *testEnv) requireResumeAt(m *marshal.Marshaler, o marshal.ConsumerOption
 	for _, at := range from {
 		total += int(end - at)
 	}
-	eventually(b.t, fmt.Sprintf("%d messages", total), func() bool { return k.count() >= total })
+	eventually(b.t, fmt.Sprintf("%d messages", total), func() bool { return k.Count() >= total })
 	for p, at := range from {
-		assert.Equal(b.t, upTo(end)[at:], k.offsets("t", int32(p)), "partition %d", p)
+		assert.Equal(b.t, upTo(end)[at:], k.Offsets("t", int32(p)), "partition %d", p)
 	}
 }
 
@@ -545,7 +545,7 @@ func TestTakeoverAfterACrashIgnoresAnOffsetCommittedByAnotherClient(t *testing.T
 		survivor := b.consumer(b.marshaler("b"), marshal.ConsumerOptions{}, "t")
 		_, err := c.ReadMessage(within(t, patience)) // the survivor sees the owner's heartbeat
 		require.NoError(t, err)
-		b.crash(owner)
+		b.Crash(owner)
 		defer b.Faults().Clear()
 		b.commitOffset(kafka.Committed{Topic: "t", Offset: 90})
 		msg, err := survivor.ReadMessage(within(t, patience))

@@ -58,7 +58,7 @@ func TestStateExplainsWhyAPartitionIsNotRead(t *testing.T) {
 
 		m2 := b.marshaler("b")
 		k := collect(t, b.consumer(m2, marshal.ConsumerOptions{}, "gone"))
-		eventually(t, "b to read its messages", func() bool { return k.count() == 4 })
+		eventually(t, "b to read its messages", func() bool { return k.Count() == 4 })
 		m2.Terminate()
 		eventually(t, "a partition without subscribers", func() bool {
 			return strings.Contains(partitionState(watch, "gone", 0).Why, "no member subscribes to it")
@@ -144,13 +144,13 @@ func TestPrintStateWithASlowLoggerBlocksNothing(t *testing.T) {
 		for i := range 20 {
 			b.ProduceNumbered("t", 4, i*10, 10)
 			began := time.Now()
-			eventually(t, "all messages", func() bool { return k1.count()+k2.count() >= 40*(i+1) })
+			eventually(t, "all messages", func() bool { return k1.Count()+k2.Count() >= 40*(i+1) })
 			longest = max(longest, time.Since(began))
 			require.True(t, leaseValid(m1))
 		}
 		assert.Less(t, longest, 2*time.Second)
 		t.Logf("the longest pause: %v", longest)
-		assert.Equal(t, 800, k1.count()+k2.count(), "each message must be delivered once, so no lease may be lost")
+		assert.Equal(t, 800, k1.Count()+k2.Count(), "each message must be delivered once, so no lease may be lost")
 		for key, epoch := range epochs(m1) {
 			if strings.HasPrefix(key, "t/") {
 				assert.Equal(t, before[key], epoch)
@@ -231,7 +231,7 @@ func TestStateOfAWholeTopicHasEachPartitionsOffset(t *testing.T) {
 		m := b.marshaler("a")
 		c := b.consumer(m, marshal.ConsumerOptions{ClaimEntireTopic: true}, "t")
 		k := collectBut(t, c, func(msg *marshal.Message) bool { return msg.Partition == 2 })
-		eventually(t, "all messages", func() bool { return k.count() == 12 })
+		eventually(t, "all messages", func() bool { return k.Count() == 12 })
 		require.NoError(t, c.Flush(within(t, patience)))
 		s := m.State()
 		require.Len(t, s.Keys, 1)

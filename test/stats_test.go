@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
@@ -20,7 +21,7 @@ func TestStatsCountWhatWasFetched(t *testing.T) {
 	begin := time.Now()
 	c := b.consumer(b.marshaler("a", unhurried), marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
 	k := collect(t, c)
-	eventually(t, "all messages", func() bool { return k.count() == 10_000 })
+	eventually(t, "all messages", func() bool { return k.Count() == 10_000 })
 	var s marshal.Stats
 	eventually(t, "everything committed", func() bool {
 		s = c.Stats()
@@ -63,7 +64,7 @@ func TestStatsReportLagInFlightAndOldestAgeOfAPartition(t *testing.T) {
 		b.ProduceNumbered("t", 1, 0, 100)
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{CommitInterval: 20 * time.Millisecond}, "t")
 		begin := time.Now()
-		held := fetchUncommitted(t, c, 3)
+		held := testenv.FetchUncommitted(t, c, 3)
 		second := held[1]
 		require.NoError(t, held[0].Commit())
 		part := func() marshal.PartitionStats { return c.Stats().Partitions[0] }
@@ -80,7 +81,7 @@ func TestStatsReportLagInFlightAndOldestAgeOfAPartition(t *testing.T) {
 		assert.Zero(t, part().OldestAge)
 		assert.Zero(t, part().InFlight)
 		asked := time.Now()
-		fresh := fetchUncommitted(t, c, 1)
+		fresh := testenv.FetchUncommitted(t, c, 1)
 		assert.Less(t, part().OldestAge, time.Since(asked)+200*time.Millisecond, "OldestAge must count from this message's delivery, not from that of earlier messages")
 		require.NoError(t, fresh[0].Commit())
 	})
@@ -95,7 +96,7 @@ func TestStatsBufferedBytesCountsOnlyUndeliveredMessages(t *testing.T) {
 			s := c.Stats()
 			return len(s.Partitions) > 0 && s.Partitions[0].BufferedBytes > 100*len("0")
 		})
-		for _, m := range fetchUncommitted(t, c, 100) {
+		for _, m := range testenv.FetchUncommitted(t, c, 100) {
 			require.NoError(t, m.Commit())
 		}
 		assert.Zero(t, c.Stats().Partitions[0].BufferedBytes)
@@ -109,7 +110,7 @@ func TestStatsCountErrorsTimeoutsAndLosses(t *testing.T) {
 		m := b.marshaler("a", marshal.WithLease(time.Second, 0))
 		c := b.consumer(m, marshal.ConsumerOptions{MaxWait: 10 * time.Millisecond}, "t")
 		k := collect(t, c)
-		eventually(t, "all messages", func() bool { return k.count() == 40 })
+		eventually(t, "all messages", func() bool { return k.Count() == 40 })
 		evictor := b.marshaler("b", unhurried)
 		f := b.Faults().Add(testutil.Fault{Client: "a", Do: testutil.Freeze})
 		eventually(t, "timeouts", func() bool { s := c.Stats(); return s.Timeouts > 0 && s.Errors >= s.Timeouts })

@@ -22,7 +22,7 @@ import (
 var defaultLease = marshal.WithLease(marshal.LeaseTTL, 0)
 
 // commitsFirstTen starts a consumer that commits only the first ten messages of each partition.
-func (b *testEnv) commitsFirstTen(m *marshal.Marshaler, topics ...string) *collector {
+func (b *testEnv) commitsFirstTen(m *marshal.Marshaler, topics ...string) *testenv.Collector {
 	c := b.consumer(m, marshal.ConsumerOptions{DrainTimeout: time.Millisecond}, topics...)
 	return collectBut(b.t, c, func(msg *marshal.Message) bool { return msg.Offset >= 10 })
 }
@@ -38,7 +38,7 @@ func TestRestartedWorkerIgnoresAnotherClientsCommitIfAPeerKeptRunning(t *testing
 			b.commitsFirstTen(crashing, "t")
 			waitForBalance(t, 4, peer, crashing)
 			time.Sleep(5 * time.Second)
-			b.crash(crashing)
+			b.Crash(crashing)
 			defer b.Faults().Clear()
 			for _, in := range peer.State().Instances {
 				if in.Client == "b" {
@@ -54,7 +54,7 @@ func TestRestartedWorkerIgnoresAnotherClientsCommitIfAPeerKeptRunning(t *testing
 			time.Sleep(2 * marshal.LeaseTTL)
 			require.Len(t, ownedPartitions(c), 2)
 			for _, p := range ownedPartitions(c) {
-				assert.Equal(t, upTo(100)[10:], read.offsets("t", p.Partition))
+				assert.Equal(t, upTo(100)[10:], read.Offsets("t", p.Partition))
 			}
 			assert.Equal(t, 2, logs.Count("warning", "ignoring offset 100, which another client committed"))
 		})
@@ -71,7 +71,7 @@ func TestOffsetResetIsAdoptedIfNoWorkerOfItsTopicKeptRunning(t *testing.T) {
 		},
 		"a second worker that crashes too": func(b *testEnv, m *marshal.Marshaler) (_, _ func()) {
 			b.commitsFirstTen(m, "t")
-			return func() { b.crash(m) }, nil
+			return func() { b.Crash(m) }, nil
 		},
 		"a member that starts its first consumer after the reset": func(b *testEnv, m *marshal.Marshaler) (_, _ func()) {
 			return nil, func() { b.commitsFirstTen(m, "t") }
@@ -100,7 +100,7 @@ func TestOffsetResetIsAdoptedIfNoWorkerOfItsTopicKeptRunning(t *testing.T) {
 				beforeCrash()
 			}
 			time.Sleep(3 * time.Second)
-			b.crash(crashing)
+			b.Crash(crashing)
 			defer b.Faults().Clear()
 			b.resetOffsets(map[int32]int64{0: 50, 1: 50, 2: 50, 3: 50})
 			if afterReset != nil {

@@ -243,7 +243,7 @@ func TestNewConsumerAndClaimAllowForANewTopic(t *testing.T) {
 		k := collect(t, b.consumer(m, marshal.ConsumerOptions{WatchInterval: watchInterval}, "t"))
 		assert.Zero(t, time.Since(began), "NewConsumer does not wait for the topic")
 		time.Sleep(time.Second)
-		assert.Equal(t, 1, k.count())
+		assert.Equal(t, 1, k.Count())
 		assert.NoError(t, m.Healthy())
 
 		b.hideTopic("u", 300*time.Millisecond)

@@ -76,7 +76,7 @@ func TestTopicIsListedOnlyWhileTheLeaseIsValid(t *testing.T) {
 		assert.True(t, owner.lists("t"))
 
 		standby := b.watchTopics(t, "b", "t")
-		b.crash(owner.Marshaler())
+		b.Crash(owner.Marshaler())
 		eventually(t, "the takeover", func() bool { return standby.lists("t") })
 		assert.False(t, owner.lists("t"))
 	})

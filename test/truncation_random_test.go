@@ -245,7 +245,7 @@ func (s *electionScript) restartAll() {
 
 func (s *electionScript) kill() {
 	w := s.remove()
-	s.crash(w.Marshaler)
+	s.Crash(w.Marshaler)
 	_ = w.Close(within(s.t, time.Millisecond)) // it cannot reach the brokers
 	synctest.Wait()
 	e := s.episode()

@@ -28,7 +28,7 @@ import (
 type electionWorker struct {
 	*marshal.Marshaler
 	consumer *marshal.Consumer
-	read     *collector
+	read     *testenv.Collector
 }
 
 // worker starts a worker that reads with Run if o has ExactlyOnce, and otherwise with Messages.
@@ -45,17 +45,13 @@ func (e *electionEnv) workerWith(client, rack string, o marshal.ConsumerOptions,
 	if !useRun {
 		return electionWorker{m, c, collectBut(e.t, c, func(msg *marshal.Message) bool { return handle(msg.Context(), msg) != nil })}
 	}
-	read := &collector{seen: map[string][]int64{}, tokens: map[string][]int64{}}
-	ctx, cancel := context.WithCancel(context.Background())
-	read.cancel = cancel
-	read.wg.Go(func() {
+	read := testenv.Collect(e.t, func(ctx context.Context, k *testenv.Collector) {
 		// Run ends with an error if the test terminates its member.
 		_ = c.Run(ctx, func(ctx context.Context, msg *marshal.Message) error {
-			read.take(msg, false)
+			k.Take(&msg.ConsumerMessage, msg, false)
 			return handle(ctx, msg)
 		}, marshal.RunOptions{Concurrency: 4})
 	})
-	e.t.Cleanup(read.stop)
 	return electionWorker{m, c, read}
 }
 
@@ -93,7 +89,7 @@ func (e *electionEnv) requireRewind(w electionWorker) {
 func (e *electionEnv) requireRewound(w electionWorker) {
 	e.t.Helper()
 	e.WaitCommitted("t", 0, 130)
-	require.ElementsMatch(e.t, upTo(130)[60:], w.read.offsets("t", 0))
+	require.ElementsMatch(e.t, upTo(130)[60:], w.read.Offsets("t", 0))
 	assert.True(e.t, e.logs.WaitFor("warning", "(truncated to 60 by a leader election); rewinding to 60"))
 }
 
@@ -207,11 +203,11 @@ func TestFailOutOfRangeStopsANewOwnerAfterAnUncleanElection(t *testing.T) {
 		e.produce(0, 70)
 		eventually(t, "the error", func() bool { return w.consumer.Healthy() != nil })
 		assert.ErrorIs(t, w.consumer.Healthy(), marshal.ErrOffsetOutOfRange)
-		assert.Zero(t, w.read.count())
+		assert.Zero(t, w.read.Count())
 
 		require.NoError(t, w.consumer.Seek(within(t, patience), "t", 0, 60))
 		e.WaitCommitted("t", 0, 130)
-		assert.Equal(t, upTo(130)[60:], w.read.offsets("t", 0))
+		assert.Equal(t, upTo(130)[60:], w.read.Offsets("t", 0))
 	})
 }
 
@@ -228,9 +224,9 @@ func TestCleanElectionsNeitherRewindNorDelayAQuietPartition(t *testing.T) {
 			}
 			elected := time.Now()
 			e.produce(0, 1)
-			eventually(t, "the new message", func() bool { return w.read.count() > 0 })
+			eventually(t, "the new message", func() bool { return w.read.Count() > 0 })
 			assert.Less(t, time.Since(elected), o.RetryBackoffMin)
-			assert.Equal(t, []int64{100}, w.read.offsets("t", 0))
+			assert.Equal(t, []int64{100}, w.read.Offsets("t", 0))
 			assert.Zero(t, e.logs.Count("warning", ""))
 			assert.Equal(t, rack != "", e.counts().byFollower > 0, "whether the follower was used")
 			assert.Zero(t, e.counts().followerErrors, "a follower must not get an epoch without records")
@@ -247,7 +243,7 @@ func TestTakeoverLongAfterACleanElectionReadsOnlyInItsRack(t *testing.T) {
 		e.electCleanly()
 		time.Sleep(10 * time.Second)
 		assert.EqualValues(t, 2, e.stored().Reached, "Kafka's copy must have leader epoch 1")
-		e.crash(first.Marshaler)
+		e.Crash(first.Marshaler)
 		e.lagKafkasCopy()
 		e.produce(0, 30)
 		e.worker("next", "rack", marshal.ConsumerOptions{})
@@ -276,7 +272,7 @@ func TestHandoverAfterAnUncheckedElectionReadsOneBatchOutsideItsRack(t *testing.
 			return nil
 		}}
 		next := e.replace(first, "next", "rack", o)
-		eventually(t, "the backlog", func() bool { return next.read.count() == partitions*backlog })
+		eventually(t, "the backlog", func() bool { return next.read.Count() == partitions*backlog })
 		assert.LessOrEqual(t, e.counts().byLeader, batchRecords, "records from the leader")
 		assert.Zero(t, e.logs.Count("warning", ""))
 	})
@@ -309,7 +305,7 @@ func TestHandoverAndFlushReadNoOffsetFromKafka(t *testing.T) {
 		e.electCleanly()
 		elected := time.Now()
 		e.produce(0, 1)
-		eventually(t, "the new message", func() bool { return w.read.count() == 1 })
+		eventually(t, "the new message", func() bool { return w.read.Count() == 1 })
 		assert.Less(t, time.Since(elected), time.Second)
 	})
 }
@@ -348,7 +344,7 @@ func TestTakeoverRewindsIfKafkasCopyHasAnotherOffset(t *testing.T) {
 		e.WaitCommitted("t", 0, 100)
 		next := start("next")
 		time.Sleep(2 * time.Second)
-		e.crash(first.Marshaler)
+		e.Crash(first.Marshaler)
 		e.loseLeader()
 		e.lagKafkasCopy()
 		e.requireRewind(next)
@@ -362,7 +358,7 @@ func TestExactlyOnceRewindsInATakeoverFromALaterSnapshot(t *testing.T) {
 		first := e.caughtUp(o)
 		e.marshaler("author")
 		time.Sleep(2 * time.Second)
-		e.crash(first.Marshaler)
+		e.Crash(first.Marshaler)
 		e.loseLeader()
 		e.lagKafkasCopy()
 		e.snapshot()
@@ -382,7 +378,7 @@ func TestLeaderEpochIsSentOnlyWithItsCommittedOffset(t *testing.T) {
 		e.produce(0, 30)
 		e.marshaler("author")
 		time.Sleep(10 * time.Second)
-		e.crash(first.Marshaler)
+		e.Crash(first.Marshaler)
 		e.snapshot()
 		time.Sleep(testTTL)
 		stored := e.stored()
@@ -392,7 +388,7 @@ func TestLeaderEpochIsSentOnlyWithItsCommittedOffset(t *testing.T) {
 		next := e.worker("next", "", marshal.ConsumerOptions{})
 		e.produce(0, 1)
 		e.WaitCommitted("t", 0, 131)
-		assert.Equal(t, []int64{130}, next.read.offsets("t", 0))
+		assert.Equal(t, []int64{130}, next.read.Offsets("t", 0))
 	})
 }
 
@@ -431,7 +427,7 @@ func TestLeaderEpochOfAnOffsetThatWasSetIsRecordedOnceItIsFetched(t *testing.T) 
 			e.electCleanly()
 			time.Sleep(10 * time.Second)
 			e.loseLeader()
-			e.crash(first.Marshaler)
+			e.Crash(first.Marshaler)
 			then(e)
 			e.requireRewind(e.worker("next", "", marshal.ConsumerOptions{}))
 		})
@@ -453,7 +449,7 @@ func TestWorkerReturnsToItsRackAfterLeadershipMovesAwayAndBack(t *testing.T) {
 				produced += busy
 				time.Sleep(500 * time.Millisecond)
 			}
-			eventually(t, "all messages", func() bool { return w.read.count() == produced })
+			eventually(t, "all messages", func() bool { return w.read.Count() == produced })
 		}
 		produceForAWhile()
 		for range 4 {
@@ -496,7 +492,7 @@ func TestProgressPastACleanElectionRepeatsNothing(t *testing.T) {
 		w := e.worker("next", "", marshal.ConsumerOptions{})
 		e.produce(0, 1)
 		e.WaitCommitted("t", 0, 151)
-		assert.Equal(t, []int64{150}, w.read.offsets("t", 0))
+		assert.Equal(t, []int64{150}, w.read.Offsets("t", 0))
 		assert.Zero(t, e.logs.Count("warning", ""))
 	})
 }
@@ -524,7 +520,7 @@ func TestOwnerThatHasSkippedFinishedRangesRewindsAfterAnUncleanElection(t *testi
 				e.elect(60)
 				e.produce(0, 70)
 				e.WaitCommitted("t", 0, 130)
-				assert.ElementsMatch(t, append([]int64{0}, upTo(130)[60:]...), w.read.offsets("t", 0))
+				assert.ElementsMatch(t, append([]int64{0}, upTo(130)[60:]...), w.read.Offsets("t", 0))
 			})
 		}
 	}
@@ -544,7 +540,7 @@ func TestFollowerAcceptsAnOwnerThatHasSkippedFinishedRanges(t *testing.T) {
 		e.produce(0, 10)
 		e.WaitCommitted("t", 0, 110)
 		assert.Equal(t, servedCounts{byLeader: before.byLeader, byFollower: before.byFollower + 10}, e.counts())
-		assert.ElementsMatch(t, append([]int64{0}, upTo(110)[100:]...), w.read.offsets("t", 0))
+		assert.ElementsMatch(t, append([]int64{0}, upTo(110)[100:]...), w.read.Offsets("t", 0))
 		assert.False(t, e.logs.Has("warning", "OFFSET_OUT_OF_RANGE"))
 	})
 }
@@ -561,7 +557,7 @@ func TestOwnerLogsThatItDropsRangesAfterTwoElectionsWithoutAWrite(t *testing.T) 
 		e.electCleanly()
 		w := e.worker("next", "", o)
 		e.WaitCommitted("t", 0, 100)
-		assert.ElementsMatch(t, upTo(100), w.read.offsets("t", 0))
+		assert.ElementsMatch(t, upTo(100), w.read.Offsets("t", 0))
 		time.Sleep(time.Second)
 		assert.Equal(t, 1, e.logs.Count("info", "cannot verify the finished ranges of t/0, as can happen after leader elections"))
 	})

@@ -43,9 +43,9 @@ func TestCompactionGapsAreSkippedAndLagReachesZero(t *testing.T) {
 		}
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{ClaimEntireTopic: whole, CommitInterval: 20 * time.Millisecond}, "t")
 		k, _ := readAll(t, c)
-		eventually(t, "the remaining messages", func() bool { return k.count() == 20 })
+		eventually(t, "the remaining messages", func() bool { return k.Count() == 20 })
 		for p := range int32(2) {
-			assert.Equal(t, []int64{2, 3, 4, 7, 8, 9, 16, 17, 18, 19}, k.offsets("t", p))
+			assert.Equal(t, []int64{2, 3, 4, 7, 8, 9, 16, 17, 18, 19}, k.Offsets("t", p))
 		}
 		eventually(t, "no lag", func() bool { return c.Lag() == 0 })
 		eventually(t, "the offset after the empty last batch to be committed to Kafka", func() bool {
@@ -102,7 +102,7 @@ func TestUnreadableBatchStopsOnlyItsPartitionUntilFixed(t *testing.T) {
 			began := time.Now()
 			c := b.consumer(b.marshaler("a", marshal.WithLogger(log)), marshal.ConsumerOptions{RetryBackoffMax: 200 * time.Millisecond}, "t")
 			k, p := readAll(t, c)
-			eventually(t, "the other partitions and the messages before the bad batch", func() bool { return k.count() == 100 })
+			eventually(t, "the other partitions and the messages before the bad batch", func() bool { return k.Count() == 100 })
 			eventually(t, "the partition error to be reported twice", func() bool { return p.count() >= 2 })
 			e := p.first()
 			assert.Equal(t, marshal.PartitionError{Topic: "t", Partition: 1, Offset: 10, Err: e.Err}, *e)
@@ -112,8 +112,8 @@ func TestUnreadableBatchStopsOnlyItsPartitionUntilFixed(t *testing.T) {
 			assert.EqualValues(t, 20, c.Lag())
 			eventually(t, "a warning", func() bool { return seen.Has("warning", "t/1 cannot be read at offset 10") })
 			remove()
-			eventually(t, "the remaining messages", func() bool { return k.count() == 120 })
-			assert.Equal(t, upTo(30), k.offsets("t", 1))
+			eventually(t, "the remaining messages", func() bool { return k.Count() == 120 })
+			assert.Equal(t, upTo(30), k.Offsets("t", 1))
 		})
 	}
 }
@@ -137,7 +137,7 @@ func TestUnreadableRecordStopsItsPartitionThereUntilFixed(t *testing.T) {
 		began := time.Now()
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{ClaimEntireTopic: whole, RetryBackoffMax: 200 * time.Millisecond}, "t")
 		k, p := readAll(t, c)
-		eventually(t, "the other partitions and the messages before the bad record", func() bool { return k.count() == 102 })
+		eventually(t, "the other partitions and the messages before the bad record", func() bool { return k.Count() == 102 })
 		eventually(t, "the partition error to be reported twice", func() bool { return p.count() >= 2 })
 		e := p.first()
 		assert.Equal(t, marshal.PartitionError{Topic: "t", Partition: 1, Offset: 12, Err: e.Err}, *e)
@@ -145,8 +145,8 @@ func TestUnreadableRecordStopsItsPartitionThereUntilFixed(t *testing.T) {
 		p.assertOneASecond(t, began)
 		assert.EqualValues(t, 18, c.Lag())
 		remove()
-		eventually(t, "the remaining messages", func() bool { return k.count() == 120 })
-		assert.Equal(t, upTo(30), k.offsets("t", 1))
+		eventually(t, "the remaining messages", func() bool { return k.Count() == 120 })
+		assert.Equal(t, upTo(30), k.Offsets("t", 1))
 	})
 }
 
@@ -177,10 +177,10 @@ func TestBatchOverMaxBatchBytesBlocksUntilRetentionDeletesIt(t *testing.T) {
 		eventually(t, "the partition error", func() bool { return p.count() >= 1 })
 		assert.ErrorIs(t, p.first(), records.ErrTooLarge)
 		assert.EqualValues(t, 5, p.first().Offset)
-		eventually(t, "the other partition and the messages before the large batch", func() bool { return k.count() == 15 })
+		eventually(t, "the other partition and the messages before the large batch", func() bool { return k.Count() == 15 })
 		require.NoError(t, b.DeleteRecords("t", 0, 6))
-		eventually(t, "the messages after the large batch", func() bool { return k.count() == 20 })
-		assert.Equal(t, []int64{0, 1, 2, 3, 4, 6, 7, 8, 9, 10}, k.offsets("t", 0))
+		eventually(t, "the messages after the large batch", func() bool { return k.Count() == 20 })
+		assert.Equal(t, []int64{0, 1, 2, 3, 4, 6, 7, 8, 9, 10}, k.Offsets("t", 0))
 		eventually(t, "no lag", func() bool { return c.Lag() == 0 })
 	})
 }
@@ -271,13 +271,13 @@ func TestRecordLargerThanFetchAndBufferLimitsIsDelivered(t *testing.T) {
 		}
 		b.ProduceNumbered("t", 4, 5, 5)
 		k, p := readAll(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{ClaimEntireTopic: whole, MaxBytes: 1 << 10, MaxBufferedBytes: 1 << 10, MaxWait: 50 * time.Millisecond}, "t"))
-		eventually(t, "all messages", func() bool { return k.count() == 42 })
+		eventually(t, "all messages", func() bool { return k.Count() == 42 })
 		for p := range int32(4) {
 			n := int64(10)
 			if p < 2 {
 				n++
 			}
-			assert.Equal(t, upTo(n), k.offsets("t", p))
+			assert.Equal(t, upTo(n), k.Offsets("t", p))
 		}
 		assert.Zero(t, p.count())
 	})
@@ -291,14 +291,14 @@ func TestFetchAuthorizationErrorIsReportedAndRetried(t *testing.T) {
 		began := time.Now()
 		c := b.consumer(b.marshaler("a"), marshal.ConsumerOptions{ClaimEntireTopic: whole, RetryBackoffMax: 100 * time.Millisecond}, "t")
 		k, p := readAll(t, c)
-		eventually(t, "the other partitions", func() bool { return k.count() == 30 })
+		eventually(t, "the other partitions", func() bool { return k.Count() == 30 })
 		eventually(t, "the partition error to be reported twice", func() bool { return p.count() >= 2 })
 		assert.ErrorIs(t, p.first(), sarama.ErrTopicAuthorizationFailed)
 		assert.EqualValues(t, 2, p.first().Partition)
 		assert.Contains(t, p.first().Error(), "not authorized for the topic")
 		p.assertOneASecond(t, began)
 		h.Remove()
-		eventually(t, "all messages", func() bool { return k.count() == 40 })
+		eventually(t, "all messages", func() bool { return k.Count() == 40 })
 	})
 }
 
@@ -313,11 +313,11 @@ func TestTopicAuthorizationErrorAtStartIsLoggedAndRetried(t *testing.T) {
 		log, seen := testenv.CaptureLogs(t)
 		m := b.marshaler("a", marshal.WithLogger(log))
 		k, _ := readAll(t, b.consumer(m, marshal.ConsumerOptions{}, "t", "u"))
-		eventually(t, "the other topic", func() bool { return k.count() == 40 })
+		eventually(t, "the other topic", func() bool { return k.Count() == 40 })
 		eventually(t, "a warning about the missing permission", func() bool { return seen.Has("warning", "not authorized for the topic") })
 		assert.False(t, seen.Has("warning", "topic t does not exist"))
 		h.Remove()
-		eventually(t, "all messages", func() bool { return k.count() == 80 })
+		eventually(t, "all messages", func() bool { return k.Count() == 80 })
 	})
 }
 
@@ -334,13 +334,13 @@ func TestStartOffsetAuthorizationErrorIsReportedAndRetried(t *testing.T) {
 			h := b.Fault(f)
 			began := time.Now()
 			k, p := readAll(t, b.consumer(b.marshaler("a"), marshal.ConsumerOptions{}, "t"))
-			eventually(t, "the other partitions", func() bool { return k.count() == 30 })
+			eventually(t, "the other partitions", func() bool { return k.Count() == 30 })
 			eventually(t, "the partition error to be reported twice", func() bool { return p.count() >= 2 })
 			assert.ErrorIs(t, p.first(), sarama.ErrTopicAuthorizationFailed)
 			assert.EqualValues(t, 1, p.first().Partition)
 			p.assertOneASecond(t, began)
 			h.Remove()
-			eventually(t, "all messages", func() bool { return k.count() == 40 })
+			eventually(t, "all messages", func() bool { return k.Count() == 40 })
 		})
 	}
 }
@@ -371,7 +371,7 @@ func TestWhyReportsTheOffsetAfterACorruptBatch(t *testing.T) {
 
 			require.NoError(t, c.Seek(within(t, patience), "t", 0, 42))
 			b.WaitCommitted("t", 0, 82)
-			assert.Equal(t, append([]int64{0}, upTo(82)[42:]...), got.offsets("t", 0))
+			assert.Equal(t, append([]int64{0}, upTo(82)[42:]...), got.Offsets("t", 0))
 			awaitProblems(t, admin)
 		})
 	}

@@ -70,7 +70,7 @@ func TestWorkerRecoversAfterABrokerAddressLeadsToTheWrongHost(t *testing.T) {
 			deliver := func() {
 				offset, err := b.Fill("t", 0, 1, 20)
 				require.NoError(t, err)
-				msg := fetchUncommitted(t, c, 1)[0]
+				msg := testenv.FetchUncommitted(t, c, 1)[0]
 				assert.Equal(t, offset, msg.Offset)
 				require.NoError(t, msg.Commit())
 			}

@@ -33,7 +33,7 @@ func TestWorkerStartsWithOneRequestWhileZooKeeperIsDown(t *testing.T) {
 
 		k := collect(t, b.consumer(m, marshal.ConsumerOptions{WatchInterval: time.Minute}, "t"))
 		time.Sleep(time.Minute)
-		assert.Equal(t, upTo(10), k.offsets("t", 0))
+		assert.Equal(t, upTo(10), k.Offsets("t", 0))
 		assert.NoError(t, m.Healthy())
 		assert.Equal(t, 1, held.Hits())
 	})

@@ -70,9 +70,10 @@ var layout = map[string]placement{
 	"internal/event":      {layer: runtimeLayer, only: internal("clock", "event")},
 	"internal/problems":   {layer: runtimeLayer, only: internal("kafka", "protocol/lease")},
 
-	"internal/testenv/hooklog": {layer: edgeLayer},
-	"internal/testenv/memnet":  {layer: edgeLayer},
-	"internal/testenv/rounds":  {layer: baseLayer},
+	"internal/testenv/grouptest": {layer: pureLayer, peers: internal("protocol")},
+	"internal/testenv/hooklog":   {layer: edgeLayer},
+	"internal/testenv/memnet":    {layer: edgeLayer},
+	"internal/testenv/rounds":    {layer: baseLayer},
 
 	"": {layer: rootLayer},
 

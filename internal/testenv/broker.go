@@ -26,6 +26,7 @@
 package testenv
 
 import (
+	"context"
 	"strconv"
 	"sync"
 	"testing"
@@ -87,6 +88,15 @@ func (b *Broker) clearFaults() {
 		h.Remove()
 	}
 	b.faults = nil
+}
+
+// Crash disconnects a Marshaler from the broker permanently. To the group, that looks like kill -9.
+func (b *Broker) Crash(m interface {
+	ClientID() string
+	Close(context.Context) error
+}) {
+	b.Faults().Add(testutil.Fault{Client: m.ClientID(), Do: testutil.Cut})
+	b.t.Cleanup(func() { _ = m.Close(Within(b.t, 10*time.Millisecond)) }) // Terminate would wait 10 s for the brokers
 }
 
 // ProduceNumbered writes n messages to each of the first partitions of a topic: "0", "1", …

@@ -32,8 +32,8 @@ func TestBacklogsAreSharedOnlyIfOneRemedyFits(t *testing.T) {
 		"a forwarder and a worker":     {a: asForwarder, aOwns: two, bOwns: third, want: []backlog{{2, Plain}, {1, OnlyPartition}}},
 	} {
 		s := newBuilder()
-		s.join("a", c.a, c.aOwns...)
-		s.join("b", c.b, c.bOwns...)
+		s.Join("a", c.a, c.aOwns...)
+		s.Join("b", c.b, c.bOwns...)
 		var partitions []Partition
 		for i, k := range slices.Concat(c.aOwns, c.bOwns) {
 			partitions = append(partitions, Partition{Key: k, End: int64(100 + i), Late: true, NewOwner: i == 0})
@@ -62,7 +62,7 @@ func TestLatePartitionIsJudgedByItsOffsetsIfTheOwnerReportsNoCause(t *testing.T)
 		{time.Hour, time.Hour, only(Error, Stuck, Plain, 0)},
 	} {
 		s := newBuilder()
-		s.heartbeat(s.owner(), 50)
+		s.Heartbeat(s.Owner(), 50)
 		found := s.group().One(Partition{Key: first, End: 60, Late: true, Age: c.age, Unchanged: c.unchanged}, "a", nil)
 		assert.Equal(t, c.want, verdicts(found), "%+v", c)
 	}
@@ -72,7 +72,7 @@ func TestEveryLatePartitionHasAFinding(t *testing.T) {
 	times := []time.Duration{0, time.Second, Patience, 30 * time.Second, 74 * time.Second, 75 * time.Second, 24 * time.Hour}
 	for _, inFlight := range []int64{0, 1, 1000} {
 		s := newBuilder()
-		s.heartbeat(s.owner(), inFlight)
+		s.Heartbeat(s.Owner(), inFlight)
 		for _, unchanged := range times {
 			for _, age := range append([]time.Duration{-1}, times[2:]...) {
 				p := Partition{Key: first, End: 60, Late: true, Age: age, Unchanged: unchanged}
@@ -84,7 +84,7 @@ func TestEveryLatePartitionHasAFinding(t *testing.T) {
 
 func TestForwarderAtAnOpenTransactionGetsANoticeUnlessTheTimestampsAreOld(t *testing.T) {
 	s := newBuilder()
-	s.join("a", asForwarder, first, second)
+	s.Join("a", asForwarder, first, second)
 	p := Partition{Key: first, Next: 5, End: 60, Late: true, Age: 20 * time.Second, Unchanged: time.Second, Open: true, OpenFrom: 5}
 	assert.Equal(t, only(Info, Stalled, Plain, 0), verdicts(s.group().One(p, "a", nil)))
 	p.Age = 24 * time.Hour
@@ -95,7 +95,7 @@ func TestForwarderAtAnOpenTransactionGetsANoticeUnlessTheTimestampsAreOld(t *tes
 
 func TestMessageThatHasJustArrivedIsNotStalledWhateverItsTimestamp(t *testing.T) {
 	s := newBuilder()
-	s.heartbeat(s.owner(), 2)
+	s.Heartbeat(s.Owner(), 2)
 	for justArrived, want := range map[bool]Code{true: Behind, false: Stalled} {
 		p := Partition{Key: first, End: 2, Late: true, JustArrived: justArrived, Age: time.Minute, Unchanged: 20 * time.Second}
 		assert.Equal(t, only(Info, want, Plain, 0), verdicts(s.group().One(p, "a", nil)))

@@ -13,10 +13,10 @@ import (
 // findingsFor returns the findings of two partitions whose owners each publish one of the conditions.
 func findingsFor(interest lease.Interest, conditions ...extension.Condition) []*Finding {
 	s, keys := newBuilder(), []lease.Key{first, second}
-	owners := []lease.InstanceID{s.join("a", interest, first), s.join("b", interest, second)}
+	owners := []lease.InstanceID{s.Join("a", interest, first), s.Join("b", interest, second)}
 	for i, c := range conditions {
 		c.Key = keys[i]
-		s.publish(owners[i], c)
+		s.Publish(owners[i], c)
 	}
 	return s.group().All([]Partition{{Key: first, End: 9}, {Key: second, End: 9}}, nil)
 }

@@ -64,29 +64,29 @@ func TestFindingsOfMembersAndOwners(t *testing.T) {
 		build func(*groupBuilder)
 		want  []verdict
 	}{
-		"healthy":          {func(s *groupBuilder) { s.owner() }, nil},
+		"healthy":          {func(s *groupBuilder) { s.Owner() }, nil},
 		"no member":        {func(s *groupBuilder) {}, only(Error, NoWorkers, Plain, 0)},
-		"another topic":    {func(s *groupBuilder) { s.join("a", subscription("x", 1), lease.Key{Topic: "x"}) }, only(Warning, NoSubscriber, Plain, 0)},
-		"a missing topic":  {func(s *groupBuilder) { s.join("a", subscription("orders", 0), lease.Key{Topic: "x"}) }, only(Error, TopicMissing, Plain, 0)},
-		"a new partition":  {func(s *groupBuilder) { s.owner(); s.Key.Partition = 2 }, only(Info, PartitionUnknown, Plain, 0)},
-		"a free partition": {func(s *groupBuilder) { s.join("a", plain, second) }, only(Warning, ClaimPending, Plain, 0)},
-		"MaximumClaims":    {func(s *groupBuilder) { s.join("a", lease.Interest{Max: 1}, second) }, only(Error, MaximumClaims, Plain, 0)},
-		"a silent owner":   {func(s *groupBuilder) { s.owner(); s.wait(6) }, only(Warning, OwnerSilent, Plain, 0)},
-		"a dead owner":     {func(s *groupBuilder) { s.owner(); s.wait(11) }, only(Error, OwnerDead, Plain, 0)},
-		"a restart":        {func(s *groupBuilder) { s.owner(); s.join("a", plain) }, only(Warning, AwaitingLease, Restarted, 0)},
-		"one ID, twice":    {func(s *groupBuilder) { a := s.owner(); s.join("a", plain); s.heartbeat(a, 0) }, only(Error, DuplicateClient, Plain, 0)},
-		"mixed claims":     {func(s *groupBuilder) { s.owner(); s.join("b", lease.Interest{Whole: true}) }, only(Error, MixedClaims, Plain, 0)},
-		"a newcomer":       {func(s *groupBuilder) { s.owner(); s.join("b", plain) }, only(Info, IdleMember, AwaitsHandover, 0)},
-		"no topic":         {func(s *groupBuilder) { s.owner(); s.join("b", subscription("x", 0)) }, only(Info, IdleMember, NoTopic, 0)},
-		"a pause":          {func(s *groupBuilder) { s.owner(); s.Late = true; s.pause(whole) }, only(Info, Paused, Plain, Resume)},
-		"a drain":          {func(s *groupBuilder) { s.owner(); s.drain() }, only(Info, Drained, Plain, Undrain)},
+		"another topic":    {func(s *groupBuilder) { s.Join("a", subscription("x", 1), lease.Key{Topic: "x"}) }, only(Warning, NoSubscriber, Plain, 0)},
+		"a missing topic":  {func(s *groupBuilder) { s.Join("a", subscription("orders", 0), lease.Key{Topic: "x"}) }, only(Error, TopicMissing, Plain, 0)},
+		"a new partition":  {func(s *groupBuilder) { s.Owner(); s.Key.Partition = 2 }, only(Info, PartitionUnknown, Plain, 0)},
+		"a free partition": {func(s *groupBuilder) { s.Join("a", plain, second) }, only(Warning, ClaimPending, Plain, 0)},
+		"MaximumClaims":    {func(s *groupBuilder) { s.Join("a", lease.Interest{Max: 1}, second) }, only(Error, MaximumClaims, Plain, 0)},
+		"a silent owner":   {func(s *groupBuilder) { s.Owner(); s.Wait(6) }, only(Warning, OwnerSilent, Plain, 0)},
+		"a dead owner":     {func(s *groupBuilder) { s.Owner(); s.Wait(11) }, only(Error, OwnerDead, Plain, 0)},
+		"a restart":        {func(s *groupBuilder) { s.Owner(); s.Join("a", plain) }, only(Warning, AwaitingLease, Restarted, 0)},
+		"one ID, twice":    {func(s *groupBuilder) { a := s.Owner(); s.Join("a", plain); s.Heartbeat(a, 0) }, only(Error, DuplicateClient, Plain, 0)},
+		"mixed claims":     {func(s *groupBuilder) { s.Owner(); s.Join("b", lease.Interest{Whole: true}) }, only(Error, MixedClaims, Plain, 0)},
+		"a newcomer":       {func(s *groupBuilder) { s.Owner(); s.Join("b", plain) }, only(Info, IdleMember, AwaitsHandover, 0)},
+		"no topic":         {func(s *groupBuilder) { s.Owner(); s.Join("b", subscription("x", 0)) }, only(Info, IdleMember, NoTopic, 0)},
+		"a pause":          {func(s *groupBuilder) { s.Owner(); s.Late = true; s.Pause(whole) }, only(Info, Paused, Plain, Resume)},
+		"a drain":          {func(s *groupBuilder) { s.Owner(); s.Drain() }, only(Info, Drained, Plain, Undrain)},
 		"a skipped message": {func(s *groupBuilder) {
-			s.publish(s.owner(), extension.Condition{Kind: extension.ConditionRetrying})
-			s.direct(extension.Control{Kind: extension.Skip, Key: first, Offset: 7, By: "ops"}.Directive())
+			s.Publish(s.Owner(), extension.Condition{Kind: extension.ConditionRetrying})
+			s.Direct(extension.Control{Kind: extension.Skip, Key: first, Offset: 7, By: "ops"}.Directive())
 		}, nil},
 		"late, and passed back": {func(s *groupBuilder) {
 			s.Late = true
-			s.publish(s.owner(), extension.Condition{Kind: extension.ConditionPassedBack})
+			s.Publish(s.Owner(), extension.Condition{Kind: extension.ConditionPassedBack})
 		}, []verdict{{Warning, Behind, Plain, 0}, {Warning, PassedBack, Plain, 0}}},
 	} {
 		s := newBuilder()
@@ -98,7 +98,7 @@ func TestFindingsOfMembersAndOwners(t *testing.T) {
 func TestEveryKindOfConditionHasAFinding(t *testing.T) {
 	for kind := extension.ConditionKind(1); kind.String() != ""; kind++ {
 		s := newBuilder()
-		s.publish(s.owner(), extension.Condition{Kind: kind})
+		s.Publish(s.Owner(), extension.Condition{Kind: kind})
 		found := s.group().One(s.Partition, "a", nil)
 		require.Len(t, found, 1, kind)
 		assert.NotZero(t, found[0].Code, kind)
@@ -112,16 +112,16 @@ func TestCrashLoopIsFoundOnlyAfterRepeatedRecentCrashes(t *testing.T) {
 		want  string // the severity and the offset
 	}{
 		"one crash":     {func(s *groupBuilder) {}, ""},
-		"caught up":     {func(s *groupBuilder) { s.crash(); s.End = 5 }, ""},
-		"long ago":      {func(s *groupBuilder) { s.crash(); s.wait(time.Hour / time.Second) }, ""},
-		"no MaxCrashes": {func(s *groupBuilder) { s.crash() }, "error 5"},
-		"suspects":      {func(s *groupBuilder) { s.crash(suspects) }, "warning 5"},
-		"blamed":        {func(s *groupBuilder) { s.crash(suspects); s.crash(alone) }, "warning 9"},
+		"caught up":     {func(s *groupBuilder) { s.Crash(); s.End = 5 }, ""},
+		"long ago":      {func(s *groupBuilder) { s.Crash(); s.Wait(time.Hour / time.Second) }, ""},
+		"no MaxCrashes": {func(s *groupBuilder) { s.Crash() }, "error 5"},
+		"suspects":      {func(s *groupBuilder) { s.Crash(suspects) }, "warning 5"},
+		"blamed":        {func(s *groupBuilder) { s.Crash(suspects); s.Crash(alone) }, "warning 9"},
 	} {
 		s, got := newBuilder(), ""
-		s.crash()
+		s.Crash()
 		c.build(s)
-		s.owner()
+		s.Owner()
 		for _, f := range s.group().One(s.Partition, "a", nil) {
 			assert.Equal(t, CrashLoop, f.Code, name)
 			got += fmt.Sprint(f.Severity, " ", f.Offset)

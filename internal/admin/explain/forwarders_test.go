@@ -25,7 +25,7 @@ func (s *groupBuilder) publishes(id lease.InstanceID, c extension.Condition, key
 		c.Offset = 7
 		all = append(all, c)
 	}
-	s.publish(id, all...)
+	s.Publish(id, all...)
 }
 
 // diagnosis returns the problems of both partitions and of the members, one on each line.
@@ -34,7 +34,7 @@ func (s *groupBuilder) diagnosis() string {
 	partitions[0].Key, partitions[1].Key = first, second
 	var text strings.Builder
 	for _, f := range s.group().All(partitions, nil) {
-		what, advice, _ := Finding(f, "billing", s.now)
+		what, advice, _ := Finding(f, "billing", s.Now)
 		fmt.Fprintf(&text, "%s %s: %s. %s\n", f.Severity, f.Code, what, advice)
 	}
 	return text.String()
@@ -107,7 +107,7 @@ func forwarderConditions() (all []extension.Condition) {
 
 // forwarderSituations returns the states of a group in which no forwarder reports a condition.
 func forwarderSituations() []func(*groupBuilder) {
-	owner := func(s *groupBuilder) lease.InstanceID { return s.join("a", asForwarder, first, second) }
+	owner := func(s *groupBuilder) lease.InstanceID { return s.Join("a", asForwarder, first, second) }
 	of := func(topic string, partitions int32) lease.Interest {
 		i := subscription(topic, partitions)
 		i.Options = lease.Forwarder
@@ -116,24 +116,24 @@ func forwarderSituations() []func(*groupBuilder) {
 	return []func(*groupBuilder){
 		func(s *groupBuilder) {},
 		func(s *groupBuilder) { owner(s) },
-		func(s *groupBuilder) { owner(s); s.wait(5) },
-		func(s *groupBuilder) { owner(s); s.wait(11) },
-		func(s *groupBuilder) { owner(s); s.wait(5); s.join("b", asForwarder) },
-		func(s *groupBuilder) { owner(s); s.wait(11); s.join("b", asForwarder) },
-		func(s *groupBuilder) { owner(s); s.join("a", asForwarder) },
-		func(s *groupBuilder) { a := owner(s); s.join("a", asForwarder); s.heartbeat(a, 0) },
-		func(s *groupBuilder) { owner(s); s.join("b", asForwarder); s.join("c", asForwarder) },
-		func(s *groupBuilder) { s.join("a", asForwarder, first); s.join("b", asForwarder, second) },
-		func(s *groupBuilder) { s.heartbeat(owner(s), 5) },
-		func(s *groupBuilder) { s.heartbeat(owner(s), 5); s.Unchanged = time.Hour },
+		func(s *groupBuilder) { owner(s); s.Wait(5) },
+		func(s *groupBuilder) { owner(s); s.Wait(11) },
+		func(s *groupBuilder) { owner(s); s.Wait(5); s.Join("b", asForwarder) },
+		func(s *groupBuilder) { owner(s); s.Wait(11); s.Join("b", asForwarder) },
+		func(s *groupBuilder) { owner(s); s.Join("a", asForwarder) },
+		func(s *groupBuilder) { a := owner(s); s.Join("a", asForwarder); s.Heartbeat(a, 0) },
+		func(s *groupBuilder) { owner(s); s.Join("b", asForwarder); s.Join("c", asForwarder) },
+		func(s *groupBuilder) { s.Join("a", asForwarder, first); s.Join("b", asForwarder, second) },
+		func(s *groupBuilder) { s.Heartbeat(owner(s), 5) },
+		func(s *groupBuilder) { s.Heartbeat(owner(s), 5); s.Unchanged = time.Hour },
 		func(s *groupBuilder) { owner(s); s.Unchanged = time.Hour },
-		func(s *groupBuilder) { owner(s); s.pause(first) },
-		func(s *groupBuilder) { owner(s); s.drain() },
-		func(s *groupBuilder) { s.join("a", asForwarder) },
-		func(s *groupBuilder) { s.join("a", of("orders", 0)) },
-		func(s *groupBuilder) { s.join("a", of("orders", 1), first) },
-		func(s *groupBuilder) { s.join("a", of("bills", 1)) },
-		func(s *groupBuilder) { s.crash(); s.crash(); owner(s) },
+		func(s *groupBuilder) { owner(s); s.Pause(first) },
+		func(s *groupBuilder) { owner(s); s.Drain() },
+		func(s *groupBuilder) { s.Join("a", asForwarder) },
+		func(s *groupBuilder) { s.Join("a", of("orders", 0)) },
+		func(s *groupBuilder) { s.Join("a", of("orders", 1), first) },
+		func(s *groupBuilder) { s.Join("a", of("bills", 1)) },
+		func(s *groupBuilder) { s.Crash(); s.Crash(); owner(s) },
 	}
 }
 
@@ -141,7 +141,7 @@ func TestDiagnosisOfAForwarderUsesNoTermsOfTheGoLibrary(t *testing.T) {
 	situations := forwarderSituations()
 	for _, c := range forwarderConditions() {
 		for _, keys := range [][]lease.Key{{first}, {first, second}} {
-			situations = append(situations, func(s *groupBuilder) { s.publishes(s.join("a", asForwarder, first, second), c, keys...) })
+			situations = append(situations, func(s *groupBuilder) { s.publishes(s.Join("a", asForwarder, first, second), c, keys...) })
 		}
 	}
 	lines, digits := map[string]bool{}, regexp.MustCompile(`\d+`)
@@ -172,7 +172,7 @@ func TestDiagnosisOfAForwarderUsesNoTermsOfTheGoLibrary(t *testing.T) {
 
 func TestMixedGroupAdvisesForwardersAndLibraryWorkersInTheirOwnTerms(t *testing.T) {
 	s := newBuilder()
-	a, b := s.join("a", asForwarder, first), s.join("b", lease.Interest{}, second)
+	a, b := s.Join("a", asForwarder, first), s.Join("b", lease.Interest{}, second)
 	s.Late = true
 	assert.Regexp(t, `\Awarning behind: .*the service.*\nwarning behind: .*the handler.*\n\z`, s.diagnosis())
 
@@ -190,9 +190,9 @@ func TestAdviceOnDeadLettersFitsTheForwardersFlags(t *testing.T) {
 	s := newBuilder()
 	letters := extension.Condition{Kind: extension.ConditionDeadLettering, PerHour: 600, Percent: 90, Detail: extension.DetailAttempts}
 	letters.Reason = failedWith + extension.FaultClass(forwarding.Fault{Kind: forwarding.ErrorStatus, Status: "500 Internal Server Error"})
-	s.publishes(s.join("a", asForwarder, first, second), letters, first)
+	s.publishes(s.Join("a", asForwarder, first, second), letters, first)
 	assert.Regexp(t, `\Aerror dead_lettering: .*answered 500.*With -max-attempts 0.*pause the topic`, s.diagnosis())
-	s.pause(first)
+	s.Pause(first)
 	assert.NotContains(t, s.diagnosis(), "pause the topic")
 }
 
@@ -209,7 +209,7 @@ func TestEachKindOfFailedHTTPRequestHasItsOwnAdvice(t *testing.T) {
 	} {
 		s := newBuilder()
 		retrying := extension.Condition{Kind: extension.ConditionRetrying, Attempts: 3, Failing: 1, Reason: failedWith + extension.FaultClass(fault)}
-		s.publishes(s.join("a", asForwarder, first, second), retrying, first)
+		s.publishes(s.Join("a", asForwarder, first, second), retrying, first)
 		diagnosis := s.diagnosis()
 		assert.Contains(t, diagnosis, fault.String())
 		assert.Contains(t, diagnosis, advice)
@@ -221,7 +221,7 @@ func TestEachKindOfFailedHTTPRequestHasItsOwnAdvice(t *testing.T) {
 func TestForwarderWithoutItsOptionIsRecognizedByItsErrors(t *testing.T) {
 	s := newBuilder()
 	fault := forwarding.Fault{Kind: forwarding.WrongURLOrCredential, Status: "401 Unauthorized"}
-	s.publishes(s.owner(), extension.Condition{
+	s.publishes(s.Owner(), extension.Condition{
 		Kind: extension.ConditionRetrying, Cause: extension.CausePostponed, Failing: 20,
 		Reason: failedWith + extension.FaultClass(fault) + withRetryAfter,
 	}, first, second)

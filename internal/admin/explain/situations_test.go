@@ -18,7 +18,7 @@ import (
 
 // published makes the owner of both partitions report conditions that have lasted a minute.
 func published(conditions ...extension.Condition) func(*groupBuilder) {
-	return func(s *groupBuilder) { s.publish(s.owner(), conditions...) }
+	return func(s *groupBuilder) { s.Publish(s.Owner(), conditions...) }
 }
 
 // reporting is like published, for a partition that is late.
@@ -32,7 +32,7 @@ func reporting(kind extension.ConditionKind, reason string, others ...extension.
 // remarking is like published, and adds what the owner says about its application.
 func remarking(kind extension.RemarkKind, conditions ...extension.Condition) func(*groupBuilder) {
 	return func(s *groupBuilder) {
-		remark := extension.Remark{Kind: kind, Key: second, Offset: 18, Uncommitted: 5, Since: s.now.Add(-40 * time.Second)}
+		remark := extension.Remark{Kind: kind, Key: second, Offset: 18, Uncommitted: 5, Since: s.Now.Add(-40 * time.Second)}
 		published(append(conditions, remark.Condition())...)(s)
 	}
 }
@@ -79,103 +79,103 @@ func situations() []situation {
 		Kind: extension.ConditionBlocked, Cause: extension.CauseOutput, Failing: 1, Reason: "the topic of an output is missing (topic bills)",
 	}
 	return []situation{
-		{"healthy", func(s *groupBuilder) { s.owner() }, ``},
-		{"restart after a crash", func(s *groupBuilder) { s.owner(); s.wait(3); s.join("a", plain) }, `
+		{"healthy", func(s *groupBuilder) { s.Owner() }, ``},
+		{"restart after a crash", func(s *groupBuilder) { s.Owner(); s.Wait(3); s.Join("a", plain) }, `
 			warning awaiting_lease: a has restarted, but the lease of its previous process lasts another 7s
 			Wait. A clean shutdown avoids this delay. Without FastReclaim, it lasts until that lease expires.`},
-		{"duplicate client ID", func(s *groupBuilder) { a := s.owner(); s.join("a", plain); s.heartbeat(a, 0) }, `
+		{"duplicate client ID", func(s *groupBuilder) { a := s.Owner(); s.Join("a", plain); s.Heartbeat(a, 0) }, `
 			error duplicate_client: two processes use the client ID a, on host and host
 			Give each process its own client ID.`},
-		{"member blocked by mixed claims", func(s *groupBuilder) { s.owner(); s.join("b", lease.Interest{Whole: true}) }, `
+		{"member blocked by mixed claims", func(s *groupBuilder) { s.Owner(); s.Join("b", lease.Interest{Whole: true}) }, `
 			error mixed_claims: b claims orders as a whole and a by partition, so one blocks the other
 			Use the same ClaimEntireTopic in the whole group.`},
-		{"partition blocked by mixed claims", func(s *groupBuilder) { s.join("a", lease.Interest{Whole: true}, second) }, `
+		{"partition blocked by mixed claims", func(s *groupBuilder) { s.Join("a", lease.Interest{Whole: true}, second) }, `
 			error mixed_claims: a claims orders as a whole and a by partition, so one blocks the other
 			Use the same ClaimEntireTopic in the whole group.`},
-		{"spare member", func(s *groupBuilder) { s.join("a", plain, first); s.join("b", plain, second); s.join("c", plain) }, `
+		{"spare member", func(s *groupBuilder) { s.Join("a", plain, first); s.Join("b", plain, second); s.Join("c", plain) }, `
 			info idle_member: c owns nothing: there are more members than partitions
 			It takes over when another member stops. If a has stopped and stays silent, its lease expires in 10s.`},
-		{"greedy peer", func(s *groupBuilder) { s.join("a", lease.Interest{Greedy: true}, first, second); s.join("b", plain) }, `
+		{"greedy peer", func(s *groupBuilder) { s.Join("a", lease.Interest{Greedy: true}, first, second); s.Join("b", plain) }, `
 			info idle_member: b owns nothing: members with GreedyClaims keep the partitions of orders
 			Turn GreedyClaims off if the members should share the topic.`},
-		{"maximum", func(s *groupBuilder) { s.join("a", lease.Interest{Max: 1}, second) }, `
+		{"maximum", func(s *groupBuilder) { s.Join("a", lease.Interest{Max: 1}, second) }, `
 			error maximum_claims: no owner: every subscriber is at MaximumClaims
 			Start another worker, or raise MaximumClaims.`},
 		{"released after a stall", func(s *groupBuilder) {
-			a := s.join("a", lease.Interest{Max: 1}, first, second)
-			s.write(a, lease.Record{Kind: lease.KindRelease, Release: lease.Release{Unfit: true, Keys: []lease.ReleasedKey{{Key: first, Epoch: 1}}}})
+			a := s.Join("a", lease.Interest{Max: 1}, first, second)
+			s.Write(a, lease.Record{Kind: lease.KindRelease, Release: lease.Release{Unfit: true, Keys: []lease.ReleasedKey{{Key: first, Epoch: 1}}}})
 		}, `
 			error released_after_stall: no owner: it was released after a stall, and the other workers are at MaximumClaims
 			Restart the worker that stalled, start another, or raise MaximumClaims.`},
 		{"empty group", func(*groupBuilder) {}, `
 			error no_workers: no owner: no running worker subscribes to the topic
 			Start a worker. If one is running, its log says what it waits for, such as a consumer group with the same ID.`},
-		{"only a dead subscriber", func(s *groupBuilder) { s.join("a", plain); s.wait(11) }, `
+		{"only a dead subscriber", func(s *groupBuilder) { s.Join("a", plain); s.Wait(11) }, `
 			error no_workers: no owner: no running worker subscribes to the topic
 			Start a worker. If one is running, its log says what it waits for, such as a consumer group with the same ID.`},
-		{"no subscriber", func(s *groupBuilder) { s.join("a", subscription("other", 1), lease.Key{Topic: "other"}) }, `
+		{"no subscriber", func(s *groupBuilder) { s.Join("a", subscription("other", 1), lease.Key{Topic: "other"}) }, `
 			warning no_subscriber: no owner: no member subscribes to the topic
 			If the group should still consume the topic, start a worker that subscribes to it.`},
-		{"missing topic", func(s *groupBuilder) { s.join("a", subscription("orders", 0), lease.Key{Topic: "other"}) }, `
+		{"missing topic", func(s *groupBuilder) { s.Join("a", subscription("orders", 0), lease.Key{Topic: "other"}) }, `
 			error topic_missing: the topic does not exist, or the workers may not describe it
 			Create the topic, or grant the workers Describe and Read on it.`},
-		{"new partition", func(s *groupBuilder) { s.owner(); s.Key.Partition = 2 }, `
+		{"new partition", func(s *groupBuilder) { s.Owner(); s.Key.Partition = 2 }, `
 			info partition_unknown: no owner: the workers see only 2 partitions
 			A new partition is claimed after the workers' next metadata refresh.`},
-		{"about to be claimed", func(s *groupBuilder) { s.join("a", plain, second) }, `
+		{"about to be claimed", func(s *groupBuilder) { s.Join("a", plain, second) }, `
 			warning claim_pending: no owner yet: a is next to claim it
 			Check again in a few seconds. If nothing changes, read that worker's log.`},
 		{"parked", func(s *groupBuilder) {
-			s.write(s.owner(), lease.Record{Kind: lease.KindLeave, Leave: lease.Leave{Keep: true, Grace: time.Minute}})
-			s.wait(20)
+			s.Write(s.Owner(), lease.Record{Kind: lease.KindLeave, Leave: lease.Leave{Keep: true, Grace: time.Minute}})
+			s.Wait(20)
 		}, `
 			warning owner_parked: reserved for a restart of a, for another 40s
 			Start a worker with that client ID, or wait until the reservation ends.`},
-		{"silent or suspended", func(s *groupBuilder) { s.owner(); s.wait(6) }, `
+		{"silent or suspended", func(s *groupBuilder) { s.Owner(); s.Wait(6) }, `
 			warning owner_silent: a has sent no heartbeat for 6s; its lease expires in 4s
 			No other worker is running that could take over then. If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log. If its silence does not grow when you ask again, compare the clocks: this machine's may be ahead of the broker's.`},
-		{"dead and alone, with an old report", func(s *groupBuilder) { reporting(extension.ConditionStalled, "")(s); s.wait(11) }, `
+		{"dead and alone, with an old report", func(s *groupBuilder) { reporting(extension.ConditionStalled, "")(s); s.Wait(11) }, `
 			error owner_dead: the lease of a has expired: its last heartbeat was 11s ago
 			Start a worker: none is running that could take over. If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log. If its silence does not grow when you ask again, compare the clocks: this machine's may be ahead of the broker's.`},
-		{"dead with a peer", func(s *groupBuilder) { s.join("a", plain, first); s.wait(11); s.join("b", plain, second) }, `
+		{"dead with a peer", func(s *groupBuilder) { s.Join("a", plain, first); s.Wait(11); s.Join("b", plain, second) }, `
 			error owner_dead: the lease of a has expired: its last heartbeat was 11s ago
 			Another member is about to evict it. If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log. If its silence does not grow when you ask again, compare the clocks: this machine's may be ahead of the broker's.`},
 		{"split set", func(s *groupBuilder) {
 			set := lease.Interest{Options: lease.CoPartition, Topics: []lease.TopicInterest{{Topic: "orders", Partitions: 2}, {Topic: "paid", Partitions: 2}}}
-			s.join("a", set, first)
+			s.Join("a", set, first)
 		}, `
 			warning set_split: not delivered until one member owns all its co-partitioned partitions
 			This is normal during a handover. If it lasts, check the same partition of the other topics.`},
-		{"slow", func(s *groupBuilder) { s.owner(); s.Late = true }, `
+		{"slow", func(s *groupBuilder) { s.Owner(); s.Late = true }, `
 			warning behind: lag is 95, and the oldest uncommitted message is over 15s old
 			If the lag keeps growing, add workers or make the handler faster.`},
-		{"slow with a new owner", func(s *groupBuilder) { s.owner(); s.Late, s.NewOwner = true, true }, `
+		{"slow with a new owner", func(s *groupBuilder) { s.Owner(); s.Late, s.NewOwner = true, true }, `
 			warning behind: lag is 95, and the oldest uncommitted message is over 15s old
 			The owner of orders/0 is new, and is at offset 5. If workers keep exiting there, read their last output. If the lag keeps growing, add workers or make the handler faster.`},
-		{"quiet partition with a new message", func(s *groupBuilder) { s.owner(); s.Unchanged = time.Hour }, ``},
+		{"quiet partition with a new message", func(s *groupBuilder) { s.Owner(); s.Unchanged = time.Hour }, ``},
 		{"a long wait that the owner takes for usual", func(s *groupBuilder) {
-			s.heartbeat(s.owner(), 1)
+			s.Heartbeat(s.Owner(), 1)
 			s.Late, s.Age, s.Unchanged = true, 53*time.Second, 53*time.Second
 		}, `
 			info stalled: lag is 95, and the oldest uncommitted message is 53s old
 			This is normal if the application commits in batches or has slow handlers. It becomes an error after StallTimeout or, without that option, once it is unusually long and over a minute.`},
 		{"new messages with old timestamps", func(s *groupBuilder) {
-			s.heartbeat(s.owner(), 95)
+			s.Heartbeat(s.Owner(), 95)
 			s.Late, s.JustArrived, s.Age = true, true, 30*time.Second
 		}, `
 			info behind: lag is 95, and the oldest uncommitted message is 30s old
 			The messages have only just arrived, and carry old timestamps.`},
-		{"stuck with messages in flight", func(s *groupBuilder) { s.heartbeat(s.owner(), 1); s.Late, s.Unchanged = true, 2*time.Minute }, `
+		{"stuck with messages in flight", func(s *groupBuilder) { s.Heartbeat(s.Owner(), 1); s.Late, s.Unchanged = true, 2*time.Minute }, `
 			error stuck: the committed offset has been 5 for at least 2m0s, and a has messages in flight
 			The application has probably not committed that message. Look for a hung handler or a missing Commit. If the owner's other partitions advance, this one may only be waiting for its turn. In that case, add workers or make the handler faster.`},
 		{"stuck with one partition", func(s *groupBuilder) {
-			s.heartbeat(s.join("a", plain, first), 1)
-			s.join("b", plain, second)
+			s.Heartbeat(s.Join("a", plain, first), 1)
+			s.Join("b", plain, second)
 			s.Late, s.Unchanged = true, 2*time.Minute
 		}, `
 			error stuck: the committed offset has been 5 for at least 2m0s, and a has messages in flight
 			The application has probably not committed that message. Look for a hung handler or a missing Commit.`},
-		{"stuck with no message in flight", func(s *groupBuilder) { s.owner(); s.Late, s.Unchanged = true, diagnose.Patience }, `
+		{"stuck with no message in flight", func(s *groupBuilder) { s.Owner(); s.Late, s.Unchanged = true, diagnose.Patience }, `
 			error stuck: the committed offset has been 5 for at least 15s, and a has no message in flight
 			The application may have stopped reading, or an open transaction holds it back. Look for PartitionPaused, PartitionFailed or HandOutSuspended in the owner's log. If the owner's other partitions advance, this one may only be waiting for its turn. In that case, add workers or make the handler faster.`},
 		{"stalled", reporting(extension.ConditionStalled, extension.ReasonUncommitted), `
@@ -230,56 +230,56 @@ func situations() []situation {
 		}, `
 			warning passed_back: the workers disagree about who should own it: it came back once
 			Its owner reads it meanwhile. If this lasts, run the same release with the same options on all workers; a worker that joins or leaves also makes the group plan again.`},
-		{"paused topic", func(s *groupBuilder) { s.owner(); s.Late = true; s.pause(whole) }, `
+		{"paused topic", func(s *groupBuilder) { s.Owner(); s.Late = true; s.Pause(whole) }, `
 			info paused: paused by ops 0s ago (outage)
 			Resume it when the pause is no longer needed.
 			marshal resume -group 'my group' -topic orders`},
 		{"resumed partition of a paused topic", func(s *groupBuilder) {
-			s.owner()
-			s.pause(whole)
-			s.direct(extension.Control{Kind: extension.Resume, Key: first, By: "ops"}.Directive())
+			s.Owner()
+			s.Pause(whole)
+			s.Direct(extension.Control{Kind: extension.Resume, Key: first, By: "ops"}.Directive())
 		}, ``},
 		{"report about a committed message", func(s *groupBuilder) { reporting(extension.ConditionStalled, "")(s); s.Next, s.Late = 8, false }, ``},
-		{"paused partition", func(s *groupBuilder) { s.owner(); s.pause(first) }, `
+		{"paused partition", func(s *groupBuilder) { s.Owner(); s.Pause(first) }, `
 			info paused: paused by ops 0s ago (outage)
 			Resume it when the pause is no longer needed.
 			marshal resume -group 'my group' -topic orders -partition 0`},
-		{"drained", func(s *groupBuilder) { s.owner(); s.drain() }, `
+		{"drained", func(s *groupBuilder) { s.Owner(); s.Drain() }, `
 			info drained: a was drained by ops 0s ago
 			Undrain it when it should take partitions again.
 			marshal undrain -group 'my group' -client a`},
-		{"a successor just after a kill", func(s *groupBuilder) { s.owner(); s.wait(1); s.join("b", plain) }, `
+		{"a successor just after a kill", func(s *groupBuilder) { s.Owner(); s.Wait(1); s.Join("b", plain) }, `
 			info idle_member: b owns nothing yet: it waits for a to hand partitions over
 			Wait. If a has stopped and stays silent, its lease expires in 9s.`},
-		{"a successor of a silent member", func(s *groupBuilder) { s.owner(); s.wait(6); s.join("b", plain) }, `
+		{"a successor of a silent member", func(s *groupBuilder) { s.Owner(); s.Wait(6); s.Join("b", plain) }, `
 			warning awaiting_lease: b owns nothing yet: it waits for the lease of a, which has been silent for 6s; that lease expires in 4s
 			Wait. The partitions get a new owner when the lease has expired. A clean shutdown avoids this delay.
 			warning owner_silent: a has sent no heartbeat for 6s; its lease expires in 4s
 			Another member can take over then. If its process is running, it is frozen or cannot reach the coordination topic: look for HandOutSuspended in its log. If its silence does not grow when you ask again, compare the clocks: this machine's may be ahead of the broker's.`},
 		{"a spare member whose peers have all sent a heartbeat", func(s *groupBuilder) {
-			a, b := s.join("a", plain, first), s.join("b", plain, second)
-			s.join("c", plain)
-			s.heartbeat(a, 0)
-			s.heartbeat(b, 0)
+			a, b := s.Join("a", plain, first), s.Join("b", plain, second)
+			s.Join("c", plain)
+			s.Heartbeat(a, 0)
+			s.Heartbeat(b, 0)
 		}, `
 			info idle_member: c owns nothing: there are more members than partitions
 			It takes over when another member stops. Add partitions to keep it busy.`},
-		{"a spare member of a whole topic", func(s *groupBuilder) { a := s.join("a", entire, whole); s.join("b", entire); s.heartbeat(a, 0) }, `
+		{"a spare member of a whole topic", func(s *groupBuilder) { a := s.Join("a", entire, whole); s.Join("b", entire); s.Heartbeat(a, 0) }, `
 			info idle_member: b owns nothing: ClaimEntireTopic gives each topic one owner
 			It takes over when another member stops.`},
-		{"a member without topics", func(s *groupBuilder) { s.owner(); s.join("b", subscription("other", 0)) }, `
+		{"a member without topics", func(s *groupBuilder) { s.Owner(); s.Join("b", subscription("other", 0)) }, `
 			info idle_member: b owns nothing: it has found no topic to consume
 			Check the names or the pattern of its topics, and that it may describe them.`},
-		{"slow with one partition", func(s *groupBuilder) { s.join("a", plain, first); s.join("b", plain, second); s.Late = true }, `
+		{"slow with one partition", func(s *groupBuilder) { s.Join("a", plain, first); s.Join("b", plain, second); s.Late = true }, `
 			warning behind: lag is 95, and the oldest uncommitted message is over 15s old
 			If the lag keeps growing, make the handler faster or add partitions. More workers cannot help, because its owner has no other partition.`},
-		{"slow with a whole topic", func(s *groupBuilder) { s.join("a", entire, whole); s.Late = true }, `
+		{"slow with a whole topic", func(s *groupBuilder) { s.Join("a", entire, whole); s.Late = true }, `
 			warning behind: lag is 95, and the oldest uncommitted message is over 15s old
 			If the lag keeps growing, make the handler faster. More workers cannot help, because ClaimEntireTopic gives the topic one owner.`},
-		{"slow and greedy", func(s *groupBuilder) { s.join("a", lease.Interest{Greedy: true}, first, second); s.Late = true }, `
+		{"slow and greedy", func(s *groupBuilder) { s.Join("a", lease.Interest{Greedy: true}, first, second); s.Late = true }, `
 			warning behind: lag is 95, and the oldest uncommitted message is over 15s old
 			If the lag keeps growing, make the handler faster. More workers cannot help while members with GreedyClaims keep their partitions.`},
-		{"crashes", func(s *groupBuilder) { s.crash(); s.crash(); s.crash(); s.owner() }, `
+		{"crashes", func(s *groupBuilder) { s.Crash(); s.Crash(); s.Crash(); s.Owner() }, `
 			error crash_loop: its last 3 owners crashed or were cut off, and none advanced the committed offset
 			A message of this partition, or of another with the same owners, may be killing the process. Read the workers' last output. In a loop of your own, the message may come after the committed offset: log its offset when it panics, look at it with marshal peek, and use marshal skip if it may stay unprocessed. Only with Run, set RunOptions.MaxCrashes instead, which finds such a message and gives up on it. The worker may be at fault too, as after a bad release. In that case stop it, so that another tries its partitions.`},
 		{"two messages fail", published(failing(2, none, among)), `
@@ -402,7 +402,7 @@ func situations() []situation {
 			error dead_lettering: 90% of the recent messages have become dead letters, 20 per minute, in orders/0 on a: the handler failed with an error
 			If RunOptions.MaxAttempts is set, an outage can use it up for good messages. If the messages are not at fault, pause the topic until the handler works. List the dead letters to see their errors.
 			marshal deadletters -group 'my group'`},
-		{"dead letters of a topic that is paused already", func(s *groupBuilder) { published(deadLettering(90, extension.DetailPermanent))(s); s.pause(whole) }, `
+		{"dead letters of a topic that is paused already", func(s *groupBuilder) { published(deadLettering(90, extension.DetailPermanent))(s); s.Pause(whole) }, `
 			error dead_lettering: 90% of the recent messages have become dead letters, 20 per minute, in orders/0 on a: the handler failed with an error
 			The handler has returned Permanent for them. List the dead letters to see their errors.
 			marshal deadletters -group 'my group'
@@ -444,7 +444,7 @@ func situations() []situation {
 			marshal skip -group 'my group' -topic orders -partition 0 -offset 7`},
 		{"a dead letter that cannot be written", func(s *groupBuilder) {
 			published(extension.Condition{Kind: extension.ConditionBlocked, Failing: 1, Reason: "the dead letter is too large"})(s)
-			s.direct(extension.PublishLetterTopic("dlq"))
+			s.Direct(extension.PublishLetterTopic("dlq"))
 		}, `
 			error blocked: Run gave up on offset 7, which has been unfinished for 1m0s: the dead letter is too large
 			The owner's log has the error. To set such a message aside, repair the cause that keeps it from becoming a dead letter. If the message may stay unprocessed, skip it.
@@ -486,7 +486,7 @@ func TestEachGroupStateGetsTheExpectedProblemsAndAdvice(t *testing.T) {
 			}
 			var output string
 			for _, f := range g.All(partitions, nil) {
-				text, advice, command := Finding(f, "my group", s.now)
+				text, advice, command := Finding(f, "my group", s.Now)
 				output += strings.TrimRight(fmt.Sprintf("\n%s %s: %s\n%s\n%s", f.Severity, f.Code, text, advice, command), "\n")
 			}
 			assert.Equal(t, strings.ReplaceAll(c.want, "\t", ""), output)

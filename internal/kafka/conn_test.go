@@ -65,12 +65,12 @@ func TestDamagedResponseIsRetriedOnANewConnection(t *testing.T) {
 			w := &wire{network: memnet.Of(t)}
 			k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(1, "t"), kfake.ListenFn(w.Listen))
 			c := dial(t, nil, k.ListenAddrs()...)
-			before := w.count()
+			before := memnet.Of(t).Dials()
 			w.once(kmsg.Metadata, how)
 			ts, err := c.Topics(within(t, 5*time.Second), "t")
 			require.NoError(t, err)
 			require.Len(t, ts["t"].Partitions, 1)
-			assert.Equal(t, before+1, w.count(), "a new connection")
+			assert.Equal(t, before+1, memnet.Of(t).Dials(), "a new connection")
 
 			w.once(kmsg.OffsetCommit, how)
 			require.NoError(t, c.CommitOffsets(within(t, 5*time.Second), "g", []Committed{{Topic: "t", Offset: 1}}))

@@ -173,7 +173,7 @@ func TestDialContinuesAfterItsCallersTimeOut(t *testing.T) {
 		}
 		close(accept)
 		require.NoError(t, fetchTwice(within(t, beforeGivingUp), k.client))
-		assert.Equal(t, 2, k.wire.count())
+		assert.Equal(t, 2, memnet.Of(t).Dials())
 	})
 }
 
@@ -186,7 +186,7 @@ func TestSequentialRequestsNeedTwoConnections(t *testing.T) {
 				synctest.Wait() // for the request that ends a fetch session
 			}
 		}
-		assert.Equal(t, 2, k.wire.count())
+		assert.Equal(t, 2, memnet.Of(t).Dials())
 	})
 }
 
@@ -195,7 +195,7 @@ func TestIdleConnectionClosedByTheBrokerIsReplaced(t *testing.T) {
 		k := newFaultyCluster(t, 1)
 		addr := k.ListenAddrs()[0]
 		k.client.pool(addr).idle[0].aliveAt = time.Now().Add(-time.Minute)
-		k.wire.closeConnections()
+		memnet.Of(t).Cut()
 		_, err := k.client.sendToRole(within(t, beforeGivingUp), addr, kmsg.NewPtrMetadataRequest(), 4, 12)
 		require.NoError(t, err)
 	})

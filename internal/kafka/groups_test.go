@@ -189,12 +189,11 @@ func TestCommitOffsetsFollowsAMovedCoordinator(t *testing.T) {
 
 func TestCommitOffsetsFindsNewCoordinatorAfterBrokerDies(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		w := &wire{network: memnet.Of(t)}
-		k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(1, "t"), kfake.ListenFn(w.Listen))
+		k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(1, "t"))
 		c := dial(t, nil, k.ListenAddrs()...)
 		require.NoError(t, c.CommitOffsets(within(t, 2*time.Second), "g", []Committed{{Topic: "t", Offset: 1}}))
 		require.NoError(t, k.RemoveNode(k.CoordinatorFor("g")))
-		w.closeConnections()
+		memnet.Of(t).Cut()
 		require.NoError(t, c.CommitOffsets(within(t, 2*time.Second), "g", []Committed{{Topic: "t", Offset: 2}}))
 	})
 }

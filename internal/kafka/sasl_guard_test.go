@@ -157,8 +157,7 @@ func TestKerberosLogsInAndRenewsItsSession(t *testing.T) {
 		challenge, err := offer.Marshal()
 		require.NoError(t, err)
 
-		w := &wire{network: memnet.Of(t)}
-		k := newCluster(t, kfake.NumBrokers(1), kfake.ListenFn(w.Listen))
+		k := newCluster(t, kfake.NumBrokers(1))
 		var logins atomic.Int32
 		acceptLogins(k, func(token []byte, resp *kmsg.SASLAuthenticateResponse) {
 			switch {

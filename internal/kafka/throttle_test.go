@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/kafka-marshal/marshal/internal/clock"
+	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 )
 
 // logLines collects the lines that a client logs.
@@ -123,11 +124,11 @@ func TestCommitsOpenFewConnectionsIfNewOnesAreThrottledToo(t *testing.T) {
 			return false
 		})
 		const commits = 10
-		before := k.wire.count()
+		before := memnet.Of(t).Dials()
 		for offset := range int64(commits) {
 			require.NoError(t, k.commitMerged(t, time.Minute, 0, offset))
 		}
-		assert.Less(t, k.wire.count()-before, commits)
+		assert.Less(t, memnet.Of(t).Dials()-before, commits)
 	})
 }
 
@@ -140,9 +141,9 @@ func TestCommitThatWaitsForAThrottleIsNotOverdue(t *testing.T) {
 		k.throttleAppends(t, IOLimit*9/10)
 		require.NoError(t, calls[kmsg.Produce](t.Context(), k.client))
 		k.wire.delay(t, kmsg.OffsetCommit, 0, IOLimit/4)
-		before := k.wire.count()
+		before := memnet.Of(t).Dials()
 		require.NoError(t, k.commitMerged(t, time.Minute, 0, 2))
-		assert.Equal(t, before, k.wire.count(), "connections")
+		assert.Equal(t, before, memnet.Of(t).Dials(), "connections")
 	})
 }
 

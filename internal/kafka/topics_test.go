@@ -136,12 +136,11 @@ func TestTopicNamesOmitsInternalTopics(t *testing.T) {
 
 func TestMetadataRequestsFailOverWhenABrokerDies(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		w := &wire{network: memnet.Of(t)}
-		k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(6, "t"), kfake.ListenFn(w.Listen))
+		k := newCluster(t, kfake.NumBrokers(3), kfake.SeedTopics(6, "t"))
 		c := dial(t, nil, k.ListenAddrs()[0]) // the client learns the other brokers from metadata
 		for node := range int32(2) {
 			require.NoError(t, k.RemoveNode(node))
-			w.closeConnections() // a removed node keeps responding on its open connections
+			memnet.Of(t).Cut() // a removed node keeps responding on its open connections
 			ts, err := c.Topics(within(t, 5*time.Second), "t")
 			require.NoError(t, err)
 			for _, p := range ts["t"].Partitions {

@@ -12,12 +12,10 @@ import (
 // the broker's responses. The broker writes each response with one Write, after it has acted on the
 // request.
 type wire struct {
-	network *memnet.Network // nil means the real network
+	network *memnet.Network
 
 	mu          sync.Mutex
 	interceptor func(c net.Conn, key int16, frame []byte) (handled bool)
-	conns       map[net.Conn]struct{}
-	opened      int
 }
 
 // intercept passes each response to f. If f returns true, it has handled the response, and the response
@@ -33,22 +31,6 @@ func (w *wire) Listen(network, addr string) (net.Listener, error) {
 	return &wireListener{l, w}, err
 }
 
-// closeConnections closes every connection.
-func (w *wire) closeConnections() {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for c := range w.conns {
-		_ = c.Close()
-	}
-}
-
-// count returns the number of connections that have been opened so far.
-func (w *wire) count() int {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.opened
-}
-
 type wireListener struct {
 	net.Listener
 	w *wire
@@ -59,13 +41,6 @@ func (l *wireListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	l.w.mu.Lock()
-	defer l.w.mu.Unlock()
-	if l.w.conns == nil {
-		l.w.conns = map[net.Conn]struct{}{}
-	}
-	l.w.conns[c] = struct{}{}
-	l.w.opened++
 	return &wireConn{Conn: c, w: l.w, keys: map[int32]int16{}}, nil
 }
 

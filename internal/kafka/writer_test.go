@@ -231,11 +231,10 @@ func TestWriterRejectsOnlyTheRecordsThatACompactedTopicRefuses(t *testing.T) {
 
 func TestWriterBacksOffWithoutReconnectingWhileWritesAreRefused(t *testing.T) {
 	simulate(t, func(t *testing.T) {
-		wire := &wire{network: memnet.Of(t)}
-		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(8, "t"), kfake.ListenFn(wire.Listen))
+		k := newCluster(t, kfake.NumBrokers(1), kfake.SeedTopics(8, "t"))
 		w := dial(t, nil, k.ListenAddrs()...).NewWriter()
 		w.backoff = Backoff{Min: time.Hour, Max: 8 * time.Hour}
-		produces, connections := countRequests(k, kmsg.Produce), wire.count()
+		produces, connections := countRequests(k, kmsg.Produce), memnet.Of(t).Dials()
 		fault := k.Fault(kfake.Fault{Keys: []kmsg.Key{kmsg.Produce}, Topic: "t", Err: kerr.TopicAuthorizationFailed, Count: -1})
 		for round := range 3 {
 			for i := range int32(50) {
@@ -249,7 +248,7 @@ func TestWriterBacksOffWithoutReconnectingWhileWritesAreRefused(t *testing.T) {
 		}
 		fault.Remove()
 		writeAll(t, w, recordFor(0, 8))
-		assert.Equal(t, connections, wire.count())
+		assert.Equal(t, connections, memnet.Of(t).Dials())
 	})
 }
 
@@ -294,7 +293,7 @@ func TestWriteSurvivesAMovedLeaderOrAClosedConnection(t *testing.T) {
 			require.NoError(t, k.MoveTopicPartition("t", 0, i%3))
 			writeAll(t, w, recordFor(0, minSessionPartitions))
 		}
-		k.wire.closeConnections()
+		memnet.Of(t).Cut()
 		writeAll(t, w, recordFor(0, minSessionPartitions))
 	})
 }

@@ -828,7 +828,7 @@ func (s *chaosRun) within(limit time.Duration, what string, call func()) {
 
 // randomTimeout returns a context with a random timeout below most, and that timeout.
 func randomTimeout(r *rand.Rand, most time.Duration) (context.Context, context.CancelFunc, time.Duration) {
-	d := time.Duration(r.Int64N(int64(most)))
+	d := r.N(most)
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	return ctx, cancel, d
 }
@@ -872,7 +872,7 @@ func (a *actor) listen(events iter.Seq[Event]) {
 
 // noteHolding records the start or the end of an event's claim.
 func (a *actor) noteHolding(e Event, over bool) {
-	h := testutil.Holding{Place: testutil.Place{Topic: e.Topic, Partition: e.Partition}, Since: e.Time.UnixNano(), Noted: a.s.now(), Token: e.Token, Over: over}
+	h := testutil.Holding{Topic: e.Topic, Partition: e.Partition, Since: e.Time.UnixNano(), Noted: a.s.now(), Token: e.Token, Over: over}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.log.Holdings = append(a.log.Holdings, h)
@@ -1116,7 +1116,7 @@ func (a *actor) noteDelivery(before, after int64, m *Message) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.log.Handouts = append(a.log.Handouts, testutil.Handout{
-		Place: testutil.Place{Topic: m.Topic, Partition: m.Partition}, Before: before, After: after, Token: m.Token(), First: m.Offset, Last: m.Offset,
+		Topic: m.Topic, Partition: m.Partition, Before: before, After: after, Token: m.Token(), First: m.Offset, Last: m.Offset,
 	})
 }
 
@@ -1132,7 +1132,7 @@ func (a *actor) note(in *[]testutil.Finish, topic string, partition int32, token
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	*in = append(*in, testutil.Finish{
-		Place: testutil.Place{Topic: topic, Partition: partition}, At: a.s.now(), Token: token, First: first, Last: last,
+		Topic: topic, Partition: partition, At: a.s.now(), Token: token, First: first, Last: last,
 	})
 }
 

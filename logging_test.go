@@ -178,7 +178,7 @@ func TestSecretsAppearInNoLogErrorOrState(t *testing.T) {
 					return nil, nil, false
 				}
 				resp := kr.ResponseKind().(*kmsg.SASLAuthenticateResponse)
-				resp.ErrorCode, resp.ErrorMessage = 58, kmsg.StringPtr("not any more")
+				resp.ErrorCode, resp.ErrorMessage = 58, new("not any more")
 				return resp, nil, true
 			})
 			_, rejected := DialContext(within(t, 3*time.Second), "bad", b.Addrs(), option, WithLogger(log))

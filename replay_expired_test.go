@@ -59,7 +59,7 @@ func (b *replayEnv) expire(n int, below int64) {
 	b.t.Helper()
 	b.WaitCommitted("t", 0, int64(n))
 	eventually(b.t, "the dead letters", func() bool {
-		r, _ := b.admin.Replay(within(b.t, patience), testGroup, DeadLetterFilter{}, ReplayOptions{ControlOptions: ControlOptions{DryRun: true}})
+		r, _ := b.admin.Replay(within(b.t, patience), testGroup, DeadLetterFilter{}, ReplayOptions{DryRun: true})
 		return r.Selected == n
 	})
 	require.NoError(b.t, b.DeleteRecords("t", 0, below))

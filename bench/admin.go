@@ -24,7 +24,7 @@ func remove(c content) error {
 	request.TimeoutMillis = 10_000
 	request.TopicNames = []string{c.topic()}
 	t := kmsg.NewDeleteTopicsRequestTopic()
-	t.Topic = kmsg.StringPtr(c.topic())
+	t.Topic = new(c.topic())
 	request.Topics = append(request.Topics, t)
 	response, err := request.RequestWith(ctx, cl)
 	if err != nil {

@@ -26,7 +26,7 @@ func TestTopicsFlagSelectsBacklogWorkloadsByKind(t *testing.T) {
 }
 
 func TestDownloadSizeTargetIsCheckedAgainstMarshalsWorstResult(t *testing.T) {
-	text, _ := verdicts(measured{Topics: []readings{{content: content{Name: "lag_100k"}, Rounds: []map[string]result{{
+	text, _ := verdicts(measured{Topics: []readings{{Name: "lag_100k", Rounds: []map[string]result{{
 		"marshal-by-key":       {Downloaded: 110, Stored: 100},
 		"marshal-by-partition": {Downloaded: 130, Stored: 100},
 		"franz-by-key":         {Downloaded: 200, Stored: 100},

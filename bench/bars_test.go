@@ -101,7 +101,7 @@ func TestBenchmarkReportListsAndCountsMetAndMissedTargets(t *testing.T) {
 		"franz-group": 1, "sarama-group": 1, "kafkago-reader": 4,
 	})
 	m := measured{
-		Topics:   []readings{{content: content{Name: "100b"}, Rounds: []map[string]result{all, all, all}}},
+		Topics:   []readings{{Name: "100b", Rounds: []map[string]result{all, all, all}}},
 		Own:      figures{"BenchmarkCommit/InOrder/1": {"ns/op": {50, 70, 40}, "allocs/op": {0, 0, 1}}},
 		Released: figures{"BenchmarkCommit/InOrder/1": {"ns/op": {40, 70, 36}}},
 	}
@@ -128,8 +128,8 @@ func TestBenchmarkReportListsAndCountsMetAndMissedTargets(t *testing.T) {
 func TestQuickBenchmarkRunPrintsP99LatencyButDoesNotCheckItsTarget(t *testing.T) {
 	m := measured{
 		Topics: []readings{{
-			content: content{Name: "tail_200", Modes: []string{"marshal-channel", "franz-group"}},
-			Rounds:  []map[string]result{{"marshal-channel": {Messages: 1, CPU: 1, P50: 2, P99: 6}, "franz-group": {Messages: 1, CPU: 2, P50: 1, P99: 2}}},
+			Name: "tail_200", Modes: []string{"marshal-channel", "franz-group"},
+			Rounds: []map[string]result{{"marshal-channel": {Messages: 1, CPU: 1, P50: 2, P99: 6}, "franz-group": {Messages: 1, CPU: 2, P50: 1, P99: 2}}},
 		}},
 		Own: figures{"BenchmarkHandover": {"p99_ms": {50}}},
 	}

@@ -36,7 +36,7 @@ func fillCounting(ctx context.Context, c content, stored *atomic.Int64) error {
 	t := kmsg.NewCreateTopicsRequestTopic()
 	t.Topic, t.NumPartitions, t.ReplicationFactor = c.topic(), c.partitions(), 1
 	forever := kmsg.NewCreateTopicsRequestTopicConfig()
-	forever.Name, forever.Value = "retention.ms", kmsg.StringPtr("-1") // the records have a fixed, old timestamp
+	forever.Name, forever.Value = "retention.ms", new("-1") // the records have a fixed, old timestamp
 	t.Configs = append(t.Configs, forever)
 	create.Topics = append(create.Topics, t)
 	response, err := create.RequestWith(ctx, cl)

@@ -49,8 +49,8 @@ func TestPartitionWaitBenchmarkCountsAPartitionThatNeverDelivers(t *testing.T) {
 func TestLiveCPUTargetIsAlsoMetByComingCloseToAMinimalClient(t *testing.T) {
 	for floor, want := range map[float64]string{0.8: "1.125 of_floor limit<=1.150 met", 0.75: "1.200 of_floor limit<=1.150 missed"} {
 		text, _ := verdicts(measured{Topics: []readings{{
-			content: content{Name: "tail_5k", Modes: []string{"marshal-channel", "franz-group"}},
-			Rounds:  []map[string]result{round(map[string]float64{"marshal-channel": 0.9, "franz-group": 1, "floor": floor})},
+			Name: "tail_5k", Modes: []string{"marshal-channel", "franz-group"},
+			Rounds: []map[string]result{round(map[string]float64{"marshal-channel": 0.9, "franz-group": 1, "floor": floor})},
 		}}}, false)
 		assert.Contains(t, text, "bar cpu_tail_5k 0.900 ratio limit<=0.850 or "+want)
 	}

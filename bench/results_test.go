@@ -10,7 +10,7 @@ import (
 
 func TestResultsFileAccumulatesRuns(t *testing.T) {
 	of := func(name string, n int64, cpu ...float64) readings {
-		rs := readings{content: content{Name: name, N: n, Modes: everyone}}
+		rs := readings{Name: name, N: n, Modes: everyone}
 		for _, v := range cpu {
 			rs.Rounds = append(rs.Rounds, round(map[string]float64{"a": v}))
 		}

@@ -90,7 +90,7 @@ func (f *fleet) randomSlot() *slot { return f.slots[f.rng.IntN(len(f.slots))] }
 
 // between returns a random duration in [least, most).
 func (f *fleet) between(least, most time.Duration) time.Duration {
-	return least + time.Duration(f.rng.Int64N(int64(most-least)))
+	return least + f.rng.N(most-least)
 }
 
 // freeze stops a process for a while, or cuts its network.

@@ -182,7 +182,7 @@ func TestWaitingReplayCommandIsNotCountedAsMember(t *testing.T) {
 func TestGroupsCommandMarksSilentMembers(t *testing.T) {
 	var out strings.Builder
 	members := []marshal.InstanceState{{Status: "alive"}, {Status: "silent"}, {Status: "overdue", Overdue: true}}
-	summary := summarize(&marshal.GroupState{State: marshal.State{Group: "g", Instances: members}})
+	summary := summarize(&marshal.GroupState{Group: "g", Instances: members})
 	require.NoError(t, newTool("groups", aboutGroups, &out, io.Discard).printSummaries([]groupSummary{summary}))
 	assert.Regexp(t, `\ng +running, 1 silent +2 `, out.String())
 }

@@ -107,7 +107,7 @@ func TestDiscardWorksWhileNoWorkerIsRunning(t *testing.T) {
 		require.NoError(t, json.Unmarshal([]byte(s.succeeds("discard -json -by ops -error invalid")), &report))
 		assert.Contains(t, strings.Join(report.Notes, ""), "show as waiting again")
 		assert.Equal(t, discardReport{
-			Group: "orders", By: "ops", selectionReport: selectionReport{Waiting: 4}, Selected: 1, Discarded: 1, Notes: report.Notes,
+			Group: "orders", By: "ops", Waiting: 4, Selected: 1, Discarded: 1, Notes: report.Notes,
 		}, report)
 		_, beforeLast, err := s.Offsets(marshal.MarshalTopic, s.shard())
 		require.NoError(t, err)

@@ -174,8 +174,8 @@ func TestHelpNamesEveryJSONFieldAndExitCode(t *testing.T) {
 		collectJSONNames(reflect.TypeOf(v), fields)
 		if name == "verify" { // its help refers to that of marshal log for the nested fields
 			fields = map[string]bool{}
-			for i := range reflect.TypeFor[report]().NumField() {
-				fields[reflect.TypeFor[report]().Field(i).Tag.Get("json")] = true
+			for field := range reflect.TypeFor[report]().Fields() {
+				fields[field.Tag.Get("json")] = true
 			}
 		}
 		if name == "pause" { // only Admin.Discard sets these fields of ControlResult
@@ -199,12 +199,12 @@ func collectJSONNames(t reflect.Type, into map[string]bool) {
 	case t.Kind() == reflect.Slice:
 		collectJSONNames(t.Elem(), into)
 	case t.Kind() == reflect.Struct:
-		for i := range t.NumField() {
-			name, _, _ := strings.Cut(t.Field(i).Tag.Get("json"), ",")
+		for field := range t.Fields() {
+			name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
 			if name != "" {
 				into[name] = true
 			}
-			collectJSONNames(t.Field(i).Type, into)
+			collectJSONNames(field.Type, into)
 		}
 	}
 }

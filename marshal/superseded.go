@@ -76,7 +76,7 @@ func (l *lister) compare(ctx context.Context, admin *marshal.Admin) (deadletters
 		defer cancel()
 	}
 	var survey deadletters.Survey
-	options := marshal.ReplayOptions{ControlOptions: marshal.ControlOptions{DryRun: true}, Force: true}
+	options := marshal.ReplayOptions{DryRun: true, Force: true}
 	r, err := admin.Replay(deadletters.WithSurvey(ctx, &survey), l.group, l.filter, options)
 	switch {
 	case r.Superseded >= 0: // the comparison is complete, so an error concerns only a replay

@@ -49,7 +49,7 @@ func TestGroupListSummarizesEachGroup(t *testing.T) {
 		assert.Zero(t, groups[0].Time)
 		assert.Equal(t, listedGroup{
 			Name: "billing", Time: now, Letters: &lettersView{Time: now},
-			summaryView: summaryView{Members: 2, Partitions: 2, Owned: 2, Lag: 2052, Errors: 1, Warnings: 1, backlog: backlog{43, 60_000}},
+			Members: 2, Partitions: 2, Owned: 2, Lag: 2052, Errors: 1, Warnings: 1, backlog: backlog{43, 60_000},
 		}, groups[1])
 		assert.Len(t, listed(t, newHandler(src, "billing")), 1)
 	})

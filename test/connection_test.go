@@ -327,7 +327,7 @@ func newPasswordEnv(t *testing.T) (*testEnv, func(bool)) {
 			return nil, nil, false
 		}
 		resp := kr.ResponseKind().(*kmsg.SASLAuthenticateResponse)
-		resp.ErrorCode, resp.ErrorMessage = kerr.SaslAuthenticationFailed.Code, kmsg.StringPtr("changed")
+		resp.ErrorCode, resp.ErrorMessage = kerr.SaslAuthenticationFailed.Code, new("changed")
 		return resp, nil, true
 	})
 	return b, refuses.Store

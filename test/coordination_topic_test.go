@@ -114,8 +114,8 @@ func (a *aclEnv) grant(permissions ...acl) {
 	a.t.Helper()
 	for _, r := range permissions {
 		require.NoError(a.t, a.admin.CreateACLs([]*sarama.ResourceAcls{{
-			Resource: sarama.Resource{ResourceType: r.of, ResourceName: r.name, ResourcePatternType: sarama.AclPatternLiteral},
-			Acls:     []*sarama.Acl{{Principal: "User:limited", Host: "*", Operation: r.op, PermissionType: sarama.AclPermissionAllow}},
+			ResourceType: r.of, ResourceName: r.name, ResourcePatternType: sarama.AclPatternLiteral,
+			Acls: []*sarama.Acl{{Principal: "User:limited", Host: "*", Operation: r.op, PermissionType: sarama.AclPermissionAllow}},
 		}}))
 	}
 }

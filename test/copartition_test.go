@@ -75,7 +75,7 @@ func TestCoPartitionKeepsSetsTogetherThroughJoinsExitsKillsAndSeeks(t *testing.T
 						if err != nil {
 							continue
 						}
-						h := testutil.Handout{Place: testutil.Place{Topic: msg.Topic, Partition: msg.Partition}, Token: msg.Token(), Before: before, After: testutil.Now()}
+						h := testutil.Handout{Topic: msg.Topic, Partition: msg.Partition, Token: msg.Token(), Before: before, After: testutil.Now()}
 						mu.Lock()
 						logs[i].Handouts = append(logs[i].Handouts, h)
 						mu.Unlock()

@@ -110,8 +110,7 @@ func (r *checkedRun) watch(process string, c *marshal.Consumer, pace time.Durati
 			before := testutil.Now()
 			m, err := c.FetchMessage(r.ctx)
 			after := testutil.Now()
-			var one *marshal.PartitionError
-			if errors.As(err, &one) {
+			if _, ok := errors.AsType[*marshal.PartitionError](err); ok {
 				continue
 			}
 			if err != nil {

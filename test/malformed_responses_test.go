@@ -140,7 +140,7 @@ func (b *testEnv) falsifyMetadata(falsify func(*kmsg.MetadataResponse)) (served 
 	for _, name := range []string{marshal.MarshalTopic, "t"} {
 		info := b.Kfake().TopicInfo(name)
 		topic := kmsg.NewMetadataResponseTopic()
-		topic.Topic, topic.TopicID = kmsg.StringPtr(name), info.TopicID
+		topic.Topic, topic.TopicID = new(name), info.TopicID
 		for _, p := range b.Kfake().PartitionInfos(name) {
 			part := kmsg.NewMetadataResponseTopicPartition()
 			part.Partition, part.Leader, part.LeaderEpoch = p.Partition, p.Leader, p.Epoch

@@ -549,8 +549,7 @@ func TestHeartbeatThatWaitsForAnAddedPartitionDoesNotUndoASeek(t *testing.T) {
 		b.CreateFilled("t", 10)
 		m, operator := b.marshaler("a"), b.marshaler("operator")
 		require.True(t, m.ClaimPartition("t", -1))
-		time.Sleep(time.Second)
-		synctest.Wait() // so that the fault below meets no periodic request
+		synctest.Sleep(time.Second) // so that the fault below meets no periodic request
 		b.AddPartitions("t", 2)
 		_, err := b.Fill("t", 1, 10, 10)
 		require.NoError(t, err)

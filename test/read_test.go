@@ -92,7 +92,7 @@ func TestAccessorsOfEmptyBatchesAndNilMessagesDoNotPanic(t *testing.T) {
 		assert.Zero(t, m.Token())
 		assert.NoError(t, m.Context().Err())
 		assert.Nil(t, m.Clone())
-		m = &marshal.Message{ConsumerMessage: sarama.ConsumerMessage{Headers: []*sarama.RecordHeader{nil}}}
+		m = &marshal.Message{Headers: []*sarama.RecordHeader{nil}}
 		assert.Equal(t, m, m.Clone())
 	})
 }

@@ -202,7 +202,7 @@ func TestShutdownWithoutNetworkLeavesNothingRunning(t *testing.T) {
 func libraryGoroutines() (mine []string) {
 	all := make([]byte, 4<<20)
 	all = all[:runtime.Stack(all, true)]
-	for _, one := range strings.Split(string(all), "\n\n") {
+	for one := range strings.SplitSeq(string(all), "\n\n") {
 		frames := strings.ReplaceAll(one, "kafka-marshal/marshal/internal/testenv", "") // the broker's network is not the library
 		ours := strings.Contains(frames, "kafka-marshal/marshal.(") || strings.Contains(frames, "kafka-marshal/marshal/internal/")
 		if ours && !strings.Contains(one, "_test.go") {

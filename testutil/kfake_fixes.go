@@ -252,9 +252,9 @@ func (m *kfakeFixer) offsets(g kmsg.OffsetFetchRequestGroup, commits map[string]
 		rt.Topic, rt.TopicID = t.Topic, t.TopicID
 		for _, p := range t.Partitions {
 			rp := kmsg.NewOffsetFetchResponseGroupTopicPartition()
-			rp.Partition, rp.Offset, rp.LeaderEpoch, rp.Metadata = p, -1, -1, kmsg.StringPtr("")
+			rp.Partition, rp.Offset, rp.LeaderEpoch, rp.Metadata = p, -1, -1, new("")
 			if c, ok := commits[name][p]; ok {
-				rp.Offset, rp.LeaderEpoch, rp.Metadata = c.Offset, c.LeaderEpoch, kmsg.StringPtr(c.Metadata)
+				rp.Offset, rp.LeaderEpoch, rp.Metadata = c.Offset, c.LeaderEpoch, new(c.Metadata)
 			}
 			rt.Partitions = append(rt.Partitions, rp)
 		}

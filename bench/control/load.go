@@ -89,7 +89,7 @@ func fillWith(ctx context.Context, cl *kgo.Client, topic string, partitions []in
 	value := make([]byte, size)
 	var mu sync.Mutex
 	var failed error
-	for i := 0; i < n; i++ {
+	for range n {
 		for _, p := range partitions {
 			cl.Produce(ctx, &kgo.Record{Topic: topic, Partition: p, Value: value}, func(_ *kgo.Record, err error) {
 				if err != nil {

@@ -150,7 +150,7 @@ func (p *program) changes() error {
 		n = 1
 	}
 	for range n {
-		for _, size := range strings.Split(*sizes, ",") {
+		for size := range strings.SplitSeq(*sizes, ",") {
 			var partitions int
 			if _, err := fmt.Sscan(size, &partitions); err != nil || periods[partitions] == 0 {
 				return fmt.Errorf("%q partitions: 100 or 900", size)

@@ -24,7 +24,7 @@ func runOnce(c groupSize, seed uint64) onceResult {
 	const duration = 10 * heartbeat
 	w := newRealGroup(c, seed)
 	for i := range w.startAt {
-		w.startAt[i] = w.now + time.Duration(w.rng.Int64N(int64(time.Second)))
+		w.startAt[i] = w.now + w.rng.N(time.Second)
 	}
 	w.measure(convergenceLimit, w.balanced)
 	pace := txn.PaceOf(c.members)
@@ -32,8 +32,8 @@ func runOnce(c groupSize, seed uint64) onceResult {
 	for i := range members {
 		members[i] = onceMember{
 			worker:    w.workers[i],
-			commitAt:  w.now + time.Duration(w.rng.Int64N(int64(pace.Urgent))),
-			offsetsAt: w.now + time.Duration(w.rng.Int64N(int64(commitInterval))),
+			commitAt:  w.now + w.rng.N(pace.Urgent),
+			offsetsAt: w.now + w.rng.N(commitInterval),
 		}
 	}
 	until := w.now + duration

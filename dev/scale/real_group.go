@@ -203,7 +203,7 @@ func runRealGroup(c groupSize, seed uint64) realResult {
 	w := newRealGroup(c, seed)
 	f := realResult{groupSize: c}
 	for i := range w.startAt {
-		w.startAt[i] = w.now + time.Duration(w.rng.Int64N(int64(time.Second)))
+		w.startAt[i] = w.now + w.rng.N(time.Second)
 	}
 	f.cold = w.measure(convergenceLimit, w.balanced)
 	w.runFor(heartbeat)
@@ -216,7 +216,7 @@ func runRealGroup(c groupSize, seed uint64) realResult {
 	}
 	f.died = w.measure(convergenceLimit, w.balanced)
 	for _, i := range dead {
-		w.startAt[i+1] = w.now + time.Duration(w.rng.Int64N(int64(time.Second)))
+		w.startAt[i+1] = w.now + w.rng.N(time.Second)
 	}
 	f.restarted = w.measure(convergenceLimit, w.balanced)
 	f.graceDeploy = w.rollingRestart((c.members+3)/4, true)

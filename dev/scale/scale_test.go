@@ -57,7 +57,7 @@ func TestScaleSummaryReportsEachExceededLimit(t *testing.T) {
 			},
 			slowdowns:  map[string]float64{"plan": maxSlowdown},
 			loads:      []loadResult{{ranks: 24, bytes: loadBytesLimit}},
-			realGroups: []realResult{{groupSize: groupSize{members: 1}, idle: phaseResult{took: 10 * heartbeat, beats: 10, bytes: 1000}}},
+			realGroups: []realResult{{members: 1, idle: phaseResult{took: 10 * heartbeat, beats: 10, bytes: 1000}}},
 		}
 	}
 	line, ok := good().summary()

@@ -161,7 +161,7 @@ func (l *scriptedGroup) build() {
 		}
 		l.beat(i, 0, false)
 		l.deliver()
-		l.beats[i] = l.now + time.Duration(l.rng.Int64N(int64(heartbeat)))
+		l.beats[i] = l.now + l.rng.N(heartbeat)
 	}
 }
 

@@ -209,7 +209,7 @@ func (a *agent) open(c *claim) {
 	c.started = true
 	if s.chance(s.foreignCommits) {
 		s.table.branch(foreignCommitBranch)
-		r := pick(s, c.parts)
+		r := s.pick(c.parts)
 		a.handle(a.m.Seek(r.part.key, r.topicID, r.next+s.rng.Int64N(5), c.epoch, a.p.nowClocks()))
 	}
 }
@@ -255,7 +255,7 @@ func (a *agent) workOnClaim(c *claim, waking bool) {
 		a.handle(a.m.ReleaseStalled(c.key, c.epoch, a.p.nowClocks()))
 		return
 	}
-	r := pick(s, c.parts)
+	r := s.pick(c.parts)
 	if !waking && !(c.stuck && !s.faultsEnded) && !a.config.hangs {
 		for len(r.inFlight) > 0 && s.chance(0.7) {
 			a.finish(c, r, s.rng.IntN(len(r.inFlight)))

@@ -12,7 +12,7 @@ func (s *simulation) injectAppChange(k faultKind) bool {
 	case growTopicFault:
 		return s.growTopic()
 	case recreateTopicFault:
-		t := pick(s, s.topics)
+		t := s.pick(s.topics)
 		t.id = s.randomID()
 		return true
 	}
@@ -34,7 +34,7 @@ func (s *simulation) injectAppChange(k faultKind) bool {
 	case hangFault:
 		return a.hang()
 	case stallFault:
-		t := pick(s, s.topics)
+		t := s.pick(s.topics)
 		key := lease.Key{Topic: t.name, Partition: s.rng.Int32N(t.count)}
 		if s.whole {
 			key.Partition = lease.WholeTopic
@@ -52,7 +52,7 @@ func (s *simulation) injectAppChange(k faultKind) bool {
 }
 
 func (s *simulation) growTopic() bool {
-	t := pick(s, s.topics)
+	t := s.pick(s.topics)
 	if int(t.count) >= len(t.parts) {
 		return false
 	}
@@ -90,7 +90,7 @@ func (a *agent) claimManually() bool {
 	if len(config.wanted.Pinned) > 0 {
 		return false
 	}
-	t := pick(s, s.topics)
+	t := s.pick(s.topics)
 	for n := 1 + s.rng.IntN(2); n > 0; n-- {
 		k := lease.Key{Topic: t.name, Partition: s.rng.Int32N(t.count)}
 		if s.whole && !s.mixed {
@@ -149,17 +149,17 @@ func (a *agent) keep() bool {
 func (a *agent) seek(k faultKind) bool {
 	s := a.sim
 	now := a.p.nowClocks()
-	t := pick(s, s.topics)
+	t := s.pick(s.topics)
 	key := lease.Key{Topic: t.name, Partition: s.rng.Int32N(t.count)}
 	switch {
 	case k == seekTopicFault:
 		key.Partition = lease.WholeTopic
 	case k == seekFault && len(a.claims) > 0:
-		c := pick(s, a.claims)
+		c := s.pick(a.claims)
 		if !c.started || c.unread || c.drainReported {
 			return false
 		}
-		r := pick(s, c.parts)
+		r := s.pick(c.parts)
 		next := max(0, r.win.Position()+s.rng.Int64N(20)-10)
 		a.handle(a.m.Seek(r.part.key, r.topicID, next, c.epoch, now))
 		return true

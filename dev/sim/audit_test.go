@@ -26,7 +26,7 @@ var auditableFaults = []faultKind{
 // groupRecordsOfRun runs a seed and returns the group's records in the coordination topic. With
 // membersOnly, only members write records, and none are lost.
 func groupRecordsOfRun(t testing.TB, seed uint64, membersOnly bool) (*simulation, []*entry) {
-	s := newSimulation(Config{Schedule: Schedule{Seed: seed}, Limits: func(s *scenario) {
+	s := newSimulation(Config{Seed: seed, Limits: func(s *scenario) {
 		if membersOnly {
 			for _, k := range auditableFaults {
 				s.weights[k] = 0

@@ -29,10 +29,10 @@ func (s *simulation) command() {
 	if a == nil || s.faultsEnded {
 		return
 	}
-	t := pick(s, s.topics)
+	t := s.pick(s.topics)
 	c := extension.Control{
 		Kind: extension.Pause + lease.DirectiveKind(s.rng.IntN(5)),
-		Key:  lease.Key{Topic: t.name, Partition: s.rng.Int32N(t.count)}, Client: pick(s, s.agents).config.client,
+		Key:  lease.Key{Topic: t.name, Partition: s.rng.Int32N(t.count)}, Client: s.pick(s.agents).config.client,
 	}
 	if c.Kind == extension.Skip {
 		progress, _ := s.ref.world.Progress(t.name, c.Key.Partition)

@@ -136,7 +136,7 @@ func (s *simulation) chooseFaultWeights() {
 			s.weights[i] = 5 * s.rng.Float64()
 		}
 	}
-	s.weights[fastReclaimFault] = pick(s, []float64{0, 0, 0.2, 1})
+	s.weights[fastReclaimFault] = s.pick([]float64{0, 0, 0.2, 1})
 	s.weights[lateStartFault] = 0.2
 	for _, k := range []faultKind{allLeaveFault, allCrashFault, allSilentFault, baseWaitOutageFault, brokerClockFault, recreateTopicFault, growTopicFault} {
 		s.weights[k] *= 0.3
@@ -257,7 +257,7 @@ func (s *simulation) victim() *process {
 	if len(ps) == 0 {
 		return nil
 	}
-	return pick(s, ps)
+	return s.pick(ps)
 }
 
 // someAgent returns a random agent of a running process. It returns nil if there is none, or if the
@@ -267,7 +267,7 @@ func (s *simulation) someAgent() *agent {
 	if p == nil || len(p.agents) == 0 {
 		return nil
 	}
-	if a := pick(s, p.agents); !a.leaving {
+	if a := s.pick(p.agents); !a.leaving {
 		return a
 	}
 	return nil

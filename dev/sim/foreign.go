@@ -111,7 +111,7 @@ func (s *simulation) injectRecord(k faultKind) bool {
 
 // someRecord returns a record of a random kind that tries to change the world state.
 func (s *simulation) someRecord(id lease.InstanceID, seq uint64) lease.Record {
-	t := pick(s, s.topics)
+	t := s.pick(s.topics)
 	key := lease.Key{Topic: t.name, Partition: s.rng.Int32N(t.count)}
 	rec := lease.Record{Instance: id, Seq: seq}
 	epoch := s.ref.lastEpoch[key]
@@ -162,7 +162,7 @@ func (s *simulation) endedAuthor() bool {
 	if len(ended) == 0 {
 		return false
 	}
-	id := pick(s, ended)
+	id := s.pick(ended)
 	s.appendInjected(injectedEndedAuthor, 0, s.someRecord(id, s.ref.world.Instance(id).Seq+1))
 	return true
 }
@@ -212,7 +212,7 @@ func (s *simulation) newTool(client string) lease.InstanceID {
 // Claims of free partitions.
 func (s *simulation) useTool() bool {
 	w := s.ref.world
-	t := pick(s, s.topics)
+	t := s.pick(s.topics)
 	key := lease.Key{Topic: t.name, Partition: s.rng.Int32N(t.count)}
 	if s.whole && s.chance(0.8) {
 		key.Partition = lease.WholeTopic

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"encoding/binary"
+	"slices"
 	"time"
 
 	"github.com/kafka-marshal/marshal/internal/protocol/lease"
@@ -48,11 +49,11 @@ func (s *simulation) setUpNeighbour() (afterFaults func()) {
 	case s.cfg.Broken == rule.SkipRecent || s.cfg.Broken == rule.ObeyGap:
 		n.quality = wrongIndexes
 	case s.cfg.Seed%8 == 7 && s.cfg.Limits == nil:
-		n.quality = pick(s, []indexQuality{lostIndexes, staleIndexes, wrongIndexes, wrongIndexes})
+		n.quality = s.pick([]indexQuality{lostIndexes, staleIndexes, wrongIndexes, wrongIndexes})
 	default:
 		return s.endFaults
 	}
-	n.cursor, n.window, n.loss = s.log.start, 50<<s.rng.IntN(5), pick(s, []float64{0, 0.5, 0.95})
+	n.cursor, n.window, n.loss = s.log.start, 50<<s.rng.IntN(5), s.pick([]float64{0, 0.5, 0.95})
 	n.indexer = search.NewIndexer(topicID, &s.log, n.cursor)
 	s.weights[retentionFault] /= 10 // make retention rare: a starting worker skips offsets only if its group's history begins before them, and retention would remove that
 	s.neighbourWrites()
@@ -76,7 +77,7 @@ func (s *simulation) neighbourWrites() {
 	}
 	index := n.indexer.Index()
 	if n.quality == wrongIndexes {
-		index = search.NewIndex(lease.Span{From: pick(s, []int64{0, s.rng.Int64N(s.log.end())}), To: s.log.end()})
+		index = search.NewIndex(lease.Span{From: s.pick([]int64{0, s.rng.Int64N(s.log.end())}), To: s.log.end()})
 		if e := s.log.before(s.rng.Int64N(s.log.end())); e != nil && index.Contains(e.offset) && s.chance(0.7) {
 			index.Note(group, e.offset, true)
 		}
@@ -108,8 +109,8 @@ func (s *simulation) fallSilent(times int) {
 		s.endFaults()
 		return
 	}
-	silence := pick(s, []time.Duration{s.between(0, s.maxTTL), s.between(0, search.Recent), search.Recent * 5 / 4, search.Recent * 3 / 2})
-	spread := pick(s, []time.Duration{20 * time.Millisecond, 200 * time.Millisecond, 2 * s.ttl})
+	silence := s.pick([]time.Duration{s.between(0, s.maxTTL), s.between(0, search.Recent), search.Recent * 5 / 4, search.Recent * 3 / 2})
+	spread := s.pick([]time.Duration{20 * time.Millisecond, 200 * time.Millisecond, 2 * s.ttl})
 	for _, p := range s.procs {
 		d := silence + s.between(0, spread)
 		switch way := s.rng.IntN(6); {
@@ -176,8 +177,7 @@ func (l *virtualLog) StartsAsProbe([]byte) bool { return true }
 // ignoring Probe records. It shares no code with package search.
 func (l *virtualLog) markVoid() (changed bool) {
 	below := l.end() // the history continues below this offset
-	for i := len(l.entries) - 1; i >= 0; i-- {
-		e := l.entries[i]
+	for _, e := range slices.Backward(l.entries) {
 		void := e.offset >= below
 		changed = changed || e.group && e.rec.Kind != lease.KindProbe && void != e.void
 		if e.void = void; void || !e.isGap() {

@@ -187,7 +187,7 @@ func (s *simulation) injectMembershipChange(k faultKind) bool {
 				s.after(s.between(0, 3*s.ttl), p.startAgain)
 			}
 		}
-		s.after(3*s.ttl, pick(s, s.procs).startAgain)
+		s.after(3*s.ttl, s.pick(s.procs).startAgain)
 		return true
 	}
 	p := s.victim()

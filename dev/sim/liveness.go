@@ -355,7 +355,7 @@ func (s *simulation) extendBounds() {
 func (s *simulation) awaitSettled(since time.Duration, moves int64) {
 	s.after(s.checkInterval(), func() {
 		if !slices.ContainsFunc(s.procs, func(p *process) bool { return p.phase != dead }) {
-			pick(s, s.procs).start() // all processes have exited, so restart one
+			s.pick(s.procs).start() // all processes have exited, so restart one
 			s.extendBounds()
 		}
 		l := &s.live

@@ -11,7 +11,7 @@ import (
 func TestCoPartitionedSetsStayTogetherUnderFaults(t *testing.T) {
 	for _, members := range []int{3, 5, 7} {
 		for seed := range uint64(6) {
-			result := Run(Config{Schedule: Schedule{Seed: 9 * seed}, Limits: func(s *scenario) {
+			result := Run(Config{Seed: 9 * seed, Limits: func(s *scenario) {
 				assert.Equal(t, lease.CoPartition, s.options)
 				s.members, s.maxProcs, s.keys, s.topicCount, s.faults = members, members+2, 24, 2, 20
 				clear(s.weights[:])

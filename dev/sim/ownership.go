@@ -183,7 +183,7 @@ func (s *simulation) checkLeaseDeadline(a *agent) {
 	if len(a.deliverable) == 0 || s.rng.IntN(32) != 0 {
 		return
 	}
-	h := pick(s, a.deliverable)
+	h := s.pick(a.deliverable)
 	end := a.m.LeaseDeadline()
 	now := a.p.nowClocks()
 	if _, ok := a.m.MayDeliver(h.key, member.Now{Mono: end.Mono, Wall: now.Wall}); ok {

@@ -126,7 +126,7 @@ func (s *simulation) skip() {
 	for n := 1 + s.rng.IntN(4); n > 0 && len(old) > 0; n-- {
 		e := old[0]
 		if s.chance(0.4) {
-			e = pick(s, old)
+			e = s.pick(old)
 		}
 		old = old[1:]
 		s.after(at, func() {

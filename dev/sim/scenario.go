@@ -89,7 +89,7 @@ func (s *simulation) setUpLog() {
 	s.table.fault(lateStartFault)
 	s.log.first = 1 + s.rng.Int64N(1_000_000)
 	s.log.start, s.log.next = s.log.first, s.log.first
-	age := time.Duration(pick(s, []int{5, 55, 65, 300})) * time.Minute
+	age := time.Duration(s.pick([]int{5, 55, 65, 300})) * time.Minute
 	for n := s.rng.IntN(4); n > 0; n-- {
 		s.uid++
 		s.log.add(&entry{uid: s.uid, millis: s.log.millis - age.Milliseconds()})
@@ -141,7 +141,7 @@ func (s *simulation) newProcess() *process {
 		wall: time.Duration(s.log.millis)*time.Millisecond + s.between(-10*time.Minute, 10*time.Minute),
 	}
 	if s.chance(0.3) {
-		p.clock.rate = pick(s, []float64{0.95, 1.05})
+		p.clock.rate = s.pick([]float64{0.95, 1.05})
 	}
 	p.timeout = min(max(s.ttl/8, 30*time.Millisecond), time.Second)
 	p.appEvery = s.pace*s.between(s.ttl/16, s.ttl/4) + 10*time.Millisecond
@@ -211,7 +211,7 @@ func (s *simulation) newInterests() []lease.Interest {
 		}
 	}
 	if len(in.Topics) == 0 {
-		t := pick(s, s.topics)
+		t := s.pick(s.topics)
 		in.Topics = append(in.Topics, lease.TopicInterest{Topic: t.name, Partitions: t.count})
 	}
 	if s.chance(s.weights[maxFault] / 10) {

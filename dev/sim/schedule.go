@@ -116,7 +116,7 @@ func (sc Schedule) Mutate(rng *rand.Rand, partner Schedule) Schedule {
 			return sc
 		}
 	}
-	p := Parameter(rng.IntN(int(often1)))
+	p := rng.N(often1)
 	kind := small
 	if rng.IntN(4) == 0 {
 		kind = medium

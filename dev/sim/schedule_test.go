@@ -43,7 +43,7 @@ func TestSimulatedFaultsHaveUniqueLabels(t *testing.T) {
 // With one parameter overridden, the same seed must produce the same random values for all the other parameters.
 func TestOverridingOneSimulatorParameterLeavesTheOthersUnchanged(t *testing.T) {
 	for seed := range uint64(50) {
-		plain := newSimulation(Config{Schedule: Schedule{Seed: seed}})
+		plain := newSimulation(Config{Seed: seed})
 		plain.choose()
 		set := newSimulation(Config{Schedule: Schedule{Seed: seed}.with(members, 11)})
 		set.choose()

@@ -25,7 +25,7 @@ func runSeeds(first, seeds uint64, broken rule.Rule) []Result {
 	for range 2 {
 		workers.Go(func() {
 			for i := next.Add(1) - 1; i < seeds; i = next.Add(1) - 1 {
-				results[i] = Run(Config{Schedule: Schedule{Seed: first + i}, Broken: broken})
+				results[i] = Run(Config{Seed: first + i, Broken: broken})
 			}
 		})
 	}
@@ -75,7 +75,7 @@ func TestSimulatorReturnsTheSameResultForTheSameSeed(t *testing.T) {
 	traced := func(seed uint64) (Result, uint64, int) {
 		h := fnv.New64a()
 		lines := 0
-		res := Run(Config{Schedule: Schedule{Seed: seed}, Trace: func(line string) {
+		res := Run(Config{Seed: seed, Trace: func(line string) {
 			lines++
 			fmt.Fprintln(h, line)
 		}})
@@ -87,9 +87,9 @@ func TestSimulatorReturnsTheSameResultForTheSameSeed(t *testing.T) {
 		assert.Equal(t, first, second, "seed %d", 100+seed)
 		assert.Equal(t, firstTrace, secondTrace, "trace of seed %d", 100+seed)
 		assert.Positive(t, lines)
-		assert.Equal(t, first, Run(Config{Schedule: Schedule{Seed: 100 + seed}}), "tracing must not change the result, seed %d", 100+seed)
+		assert.Equal(t, first, Run(Config{Seed: 100 + seed}), "tracing must not change the result, seed %d", 100+seed)
 	}
-	assert.NotEqual(t, Run(Config{Schedule: Schedule{Seed: 1}}).Steps, Run(Config{Schedule: Schedule{Seed: 2}}).Steps)
+	assert.NotEqual(t, Run(Config{Seed: 1}).Steps, Run(Config{Seed: 2}).Steps)
 }
 
 // regressionSeeds are seeds that have found a bug, each with its cause. Any change to the simulator can
@@ -122,7 +122,7 @@ var regressionSeeds = []struct {
 
 func TestSeedsThatOnceFoundBugsBreakNoInvariant(t *testing.T) {
 	for _, f := range regressionSeeds {
-		res := Run(Config{Schedule: Schedule{Seed: f.seed}})
+		res := Run(Config{Seed: f.seed})
 		assert.Nil(t, res.Violation, "seed %d: %s", f.seed, f.cause)
 	}
 }

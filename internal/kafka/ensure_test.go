@@ -187,7 +187,7 @@ func serveLeaderlessMetadata(k *kfake.Cluster, controller int32, n int) *int {
 		resp := req.ResponseKind().(*kmsg.MetadataResponse)
 		resp.ControllerID = controller
 		rt := kmsg.NewMetadataResponseTopic()
-		rt.Topic = kmsg.StringPtr("__marshal")
+		rt.Topic = new("__marshal")
 		for p := range int32(32) {
 			rp := kmsg.NewMetadataResponseTopicPartition()
 			rp.Partition, rp.Leader, rp.Replicas = p, 0, []int32{0, 1, 2}
@@ -232,7 +232,7 @@ func TestEnsureTopicWarnsOfLeaderlessPartitionInExistingTopic(t *testing.T) {
 		control(k, kmsg.Metadata, func(req kmsg.Request) kmsg.Response {
 			resp := req.ResponseKind().(*kmsg.MetadataResponse)
 			rt := kmsg.NewMetadataResponseTopic()
-			rt.Topic = kmsg.StringPtr("__marshal")
+			rt.Topic = new("__marshal")
 			for p := range int32(32) {
 				rp := kmsg.NewMetadataResponseTopicPartition()
 				rp.Partition, rp.Leader, rp.Replicas = p, -1+min(p, 1), []int32{0, 1, 2}
@@ -260,7 +260,7 @@ func TestEnsureTopicHandlesCreateTopicsErrors(t *testing.T) {
 			resp := req.ResponseKind().(*kmsg.CreateTopicsResponse)
 			if codes[0] != 0 {
 				rt := kmsg.NewCreateTopicsResponseTopic()
-				rt.Topic, rt.ErrorCode, rt.ErrorMessage = "__marshal", codes[0], kmsg.StringPtr("text of the broker")
+				rt.Topic, rt.ErrorCode, rt.ErrorMessage = "__marshal", codes[0], new("text of the broker")
 				resp.Topics = append(resp.Topics, rt)
 			}
 			codes = codes[1:]

@@ -177,7 +177,7 @@ func TestMetadataFromAnotherClusterOnAnOpenConnectionIsIgnored(t *testing.T) {
 		k := newFaultyCluster(t, 1)
 		k.ControlKey(int16(kmsg.Metadata), func(req kmsg.Request) (kmsg.Response, error, bool) {
 			resp := req.ResponseKind().(*kmsg.MetadataResponse)
-			resp.ClusterID = kmsg.StringPtr("other")
+			resp.ClusterID = new("other")
 			return resp, nil, true
 		})
 		topics, err := k.client.Topics(t.Context(), "t")

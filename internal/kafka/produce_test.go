@@ -65,7 +65,7 @@ func produceResponse(req kmsg.Request, code int16) kmsg.Response {
 	rt := kmsg.NewProduceResponseTopic()
 	rt.Topic = req.(*kmsg.ProduceRequest).Topics[0].Topic
 	rp := kmsg.NewProduceResponseTopicPartition()
-	rp.ErrorCode, rp.ErrorMessage = code, kmsg.StringPtr("text of the broker")
+	rp.ErrorCode, rp.ErrorMessage = code, new("text of the broker")
 	rt.Partitions = append(rt.Partitions, rp)
 	resp.Topics = append(resp.Topics, rt)
 	return resp

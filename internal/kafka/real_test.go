@@ -85,7 +85,7 @@ func TestClientWorksAgainstARealKafkaCluster(t *testing.T) {
 		req := kmsg.NewPtrCreateTopicsRequest()
 		rt := kmsg.NewCreateTopicsRequestTopic()
 		rt.Topic, rt.NumPartitions, rt.ReplicationFactor = name, 1, 1
-		rt.Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "cleanup.policy", Value: kmsg.StringPtr("compact")}}
+		rt.Configs = []kmsg.CreateTopicsRequestTopicConfig{{Name: "cleanup.policy", Value: new("compact")}}
 		req.Topics, req.TimeoutMillis = append(req.Topics, rt), 3000
 		_, err := c.sendToController(ctx, req, 2, 7)
 		require.NoError(t, err)

@@ -162,7 +162,7 @@ func TestKerberosLogsInAndRenewsItsSession(t *testing.T) {
 		acceptLogins(k, func(token []byte, resp *kmsg.SASLAuthenticateResponse) {
 			switch {
 			case refuse.Load():
-				resp.ErrorCode, resp.ErrorMessage = int16(sarama.ErrSASLAuthenticationFailed), kmsg.StringPtr("unknown principal")
+				resp.ErrorCode, resp.ErrorMessage = int16(sarama.ErrSASLAuthenticationFailed), new("unknown principal")
 			case token[0] == sarama.GSS_API_GENERIC_TAG:
 				resp.SASLAuthBytes = challenge
 			default:

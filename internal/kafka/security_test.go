@@ -116,7 +116,7 @@ func refuseSASL(k *kfake.Cluster) {
 	k.ControlKey(int16(kmsg.SASLAuthenticate), func(req kmsg.Request) (kmsg.Response, error, bool) {
 		k.KeepControl()
 		resp := req.ResponseKind().(*kmsg.SASLAuthenticateResponse)
-		resp.ErrorCode, resp.ErrorMessage = 58, kmsg.StringPtr("Authentication failed: wrong password")
+		resp.ErrorCode, resp.ErrorMessage = 58, new("Authentication failed: wrong password")
 		return resp, nil, true
 	})
 }

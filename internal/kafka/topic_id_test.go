@@ -39,7 +39,7 @@ func TestCheckTopicIDNeedsEveryRespondingBrokerToAgree(t *testing.T) {
 					return nil, nil, true
 				case differs:
 					resp.Topics = []kmsg.MetadataResponseTopic{{
-						Topic: kmsg.StringPtr("t"), TopicID: [16]byte{9}, Partitions: make([]kmsg.MetadataResponseTopicPartition, 1),
+						Topic: new("t"), TopicID: [16]byte{9}, Partitions: make([]kmsg.MetadataResponseTopicPartition, 1),
 					}}
 				}
 				return resp, nil, true

@@ -54,7 +54,7 @@ func TestMetadataLookupReportsATopicMissingFromTheResponse(t *testing.T) {
 func TestTopicMetadataSortsPartitionsAndRejectsGaps(t *testing.T) {
 	topic := func(ps ...int32) *kmsg.MetadataResponseTopic {
 		r := kmsg.NewMetadataResponseTopic()
-		r.Topic = kmsg.StringPtr("t")
+		r.Topic = new("t")
 		for _, p := range ps {
 			rp := kmsg.NewMetadataResponseTopicPartition()
 			rp.Partition, rp.Leader, rp.LeaderEpoch = p, 10+p, 20+p
@@ -123,7 +123,7 @@ func TestTopicNamesOmitsInternalTopics(t *testing.T) {
 			resp := req.ResponseKind().(*kmsg.MetadataResponse)
 			for name, internal := range map[string]bool{"b": false, "__consumer_offsets": true, "a": false} {
 				topic := kmsg.NewMetadataResponseTopic()
-				topic.Topic, topic.IsInternal = kmsg.StringPtr(name), internal
+				topic.Topic, topic.IsInternal = new(name), internal
 				resp.Topics = append(resp.Topics, topic)
 			}
 			return resp, nil, true
@@ -276,7 +276,7 @@ func TestLowerLeaderEpochIsAcceptedOnceItPersists(t *testing.T) {
 }
 
 func TestTopicMetadataNeedsPartitionsButToleratesAnUnavailableReplica(t *testing.T) {
-	topic := kmsg.MetadataResponseTopic{Topic: kmsg.StringPtr("t")}
+	topic := kmsg.MetadataResponseTopic{Topic: new("t")}
 	assert.True(t, Retriable(readTopic(&topic).Err), "a topic without partitions is not ready")
 	topic.ErrorCode = int16(sarama.ErrReplicaNotAvailable)
 	topic.Partitions = []kmsg.MetadataResponseTopicPartition{{ErrorCode: topic.ErrorCode, Leader: 3}}

@@ -21,7 +21,7 @@ func TestWriterSendsConcurrentRequestsOnlyToAFastLeader(t *testing.T) {
 	now := time.Now()
 	respond := func(requests int, took, throttle time.Duration) (further int) {
 		for range requests {
-			r := &produceRequest{request: request{size: maxRequestBytes}, sentAt: now}
+			r := &produceRequest{size: maxRequestBytes, sentAt: now}
 			now = now.Add(took)
 			p = p.after(r, &kmsg.ProduceResponse{Version: 9, ThrottleMillis: int32(throttle.Milliseconds())}, now)
 		}

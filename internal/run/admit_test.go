@@ -14,7 +14,7 @@ import (
 func TestRetryAfterDelaysOnlyItsKeyAndCountsNoAttempt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		h := startHost(t, Config[message]{Options: Options{MaxAttempts: 1}, Handler: func(ctx context.Context, m *message) error {
+		h := startHost(t, Config[message]{MaxAttempts: 1, Handler: func(ctx context.Context, m *message) error {
 			if assert.Equal(t, 1, Attempt(ctx)); m.Offset == 0 && time.Since(began) < time.Minute {
 				return fmt.Errorf("charging: %w", Delay(errDeclined, 20*time.Second, false))
 			}
@@ -22,13 +22,13 @@ func TestRetryAfterDelaysOnlyItsKeyAndCountsNoAttempt(t *testing.T) {
 		}})
 		h.keys = 2
 		h.add(4)
-		settle(time.Minute - 1)
+		synctest.Sleep(time.Minute - 1)
 		stats := h.runner.Stats()
 		assert.Equal(t, []int64{2, 3, 2}, []int64{stats.Handled, stats.Postponed, stats.Retried})
 		trouble := h.runner.Troubles(time.Minute)[0]
 		assert.ErrorContains(t, trouble.Err(), "RetryAfter")
 		assert.Zero(t, h.runner.InFlight(&h.partition).Calls)
-		settle(1)
+		synctest.Sleep(1)
 		assert.EqualValues(t, 4, h.position())
 	})
 }
@@ -38,7 +38,7 @@ func TestRetryAfterWaitsASecondForANonPositiveDelayAndAcceptsAHugeOne(t *testing
 		synctest.Test(t, func(t *testing.T) {
 			h := startHost(t, Config[message]{Handler: func(context.Context, *message) error { return Delay(errDeclined, delay, false) }})
 			h.add(1)
-			settle(10 * time.Second)
+			synctest.Sleep(10 * time.Second)
 			assert.Equal(t, calls, h.runner.Stats().Postponed)
 		})
 	}
@@ -47,7 +47,7 @@ func TestRetryAfterWaitsASecondForANonPositiveDelayAndAcceptsAHugeOne(t *testing
 func TestUnavailablePausesAllKeysAndDoesNotWaitForAHungCall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		h := startHost(t, Config[message]{Options: Options{Concurrency: 2}, Handler: func(_ context.Context, m *message) error {
+		h := startHost(t, Config[message]{Concurrency: 2, Handler: func(_ context.Context, m *message) error {
 			switch {
 			case m.Offset == 0:
 				<-t.Context().Done()
@@ -57,11 +57,11 @@ func TestUnavailablePausesAllKeysAndDoesNotWaitForAHungCall(t *testing.T) {
 			return nil
 		}})
 		h.add(100)
-		settle(time.Minute - 1)
+		synctest.Sleep(time.Minute - 1)
 		assert.EqualValues(t, 6, h.runner.Stats().Unavailable)
 		assert.ErrorContains(t, h.runner.PauseError(time.Minute-time.Second), "for another 1s")
 		assert.NoError(t, h.runner.PauseError(time.Minute))
-		settle(2 * time.Second)
+		synctest.Sleep(2 * time.Second)
 		assert.EqualValues(t, 99, h.runner.Stats().Handled)
 	})
 }
@@ -69,16 +69,16 @@ func TestUnavailablePausesAllKeysAndDoesNotWaitForAHungCall(t *testing.T) {
 func TestRateLimitCountsRetriesAndFollowsChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls atomic.Int64
-		h := startHost(t, Config[message]{Options: Options{Concurrency: 64, RateLimit: 1000}, Handler: func(ctx context.Context, _ *message) error {
+		h := startHost(t, Config[message]{Concurrency: 64, RateLimit: 1000, Handler: func(ctx context.Context, _ *message) error {
 			if calls.Add(1); Attempt(ctx) == 1 {
 				return errDeclined
 			}
 			return nil
 		}})
 		perSecond := func() float64 {
-			settle(reviewEvery)
+			synctest.Sleep(reviewEvery)
 			calls.Store(0)
-			settle(4 * time.Second)
+			synctest.Sleep(4 * time.Second)
 			return float64(calls.Load()) / 4
 		}
 		h.add(8000)
@@ -88,14 +88,14 @@ func TestRateLimitCountsRetriesAndFollowsChanges(t *testing.T) {
 		h.runner.SetRateLimit(2)
 		assert.InDelta(t, 0.5, perSecond(), 0.01)
 		h.runner.SetRateLimit(0)
-		settle(2 * time.Second)
+		synctest.Sleep(2 * time.Second)
 		assert.EqualValues(t, 8000, h.position())
 	})
 }
 
 func TestSetConcurrencyAppliesWhileRunning(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := startHost(t, Config[message]{Options: Options{Concurrency: 8}, Handler: func(context.Context, *message) error {
+		h := startHost(t, Config[message]{Concurrency: 8, Handler: func(context.Context, *message) error {
 			select {
 			case <-time.After(time.Second):
 			case <-t.Context().Done():
@@ -103,10 +103,10 @@ func TestSetConcurrencyAppliesWhileRunning(t *testing.T) {
 			return nil
 		}})
 		h.add(1000)
-		settle(500 * time.Millisecond)
+		synctest.Sleep(500 * time.Millisecond)
 		for _, n := range []int{8, 2, 20, 1, 3} {
 			h.runner.SetConcurrency(n)
-			settle(2250 * time.Millisecond)
+			synctest.Sleep(2250 * time.Millisecond)
 			assert.Equal(t, n, h.runner.InFlight(&h.partition).Calls)
 		}
 	})

@@ -22,7 +22,7 @@ import (
 // startBatches starts RunBatch on two partitions. The first has the group's history of crashes.
 func (g *crashedGroup) startBatches(t *testing.T, handler func(context.Context, []*message) error) *batchHost {
 	return startBatches(t, batchSetup{
-		partitions: 2, Config: Config[message]{Coordination: g, Options: Options{MaxCrashes: 2}}, BatchConfig: limits{Size: 100},
+		partitions: 2, Coordination: g, MaxCrashes: 2, Size: 100,
 		prepare: func(h *batchHost) { h.claims[0].InheritCrashes(g.epoch, &g.state) },
 	}, handler)
 }
@@ -53,7 +53,7 @@ func TestCrashSuspectsRunAloneAndOtherMessagesInBatches(t *testing.T) {
 			})
 			h.produce(0, 2000, keys)
 			h.produce(1, 2000, keys)
-			settle(5 * time.Second)
+			synctest.Sleep(5 * time.Second)
 			h.requireFinished()
 			assert.EqualValues(t, 10, alone.Load())
 			assert.Less(t, len(h.called()), 200)
@@ -69,7 +69,7 @@ func TestAMessageThatCrashedTheProcessIsInNoBatch(t *testing.T) {
 		}
 		h := g.startBatches(t, succeed)
 		h.produce(0, 200, 3)
-		settle(10 * time.Second)
+		synctest.Sleep(10 * time.Second)
 		h.requireFinished()
 		assert.Equal(t, []position{{0, 25}}, h.dead())
 		assert.False(t, slices.ContainsFunc(h.called(), func(c batchCall) bool { return slices.Contains(c.messages, position{0, 25}) }))
@@ -89,11 +89,11 @@ func TestSplitBatchAndCrashSuspectDoNotLivelock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := groupWithSuspects()
 		h := startBatches(t, batchSetup{
-			Config:  Config[message]{Coordination: slowGroup{g}, Options: Options{MaxCrashes: 2, MaxAttempts: 1}},
+			Coordination: slowGroup{g}, MaxCrashes: 2, MaxAttempts: 1,
 			prepare: func(h *batchHost) { h.claims[0].InheritCrashes(g.epoch, &g.state) },
 		}, rejecting(0, errDeclined))
 		h.produce(0, 21, 21) // offset 0 is a bad message, and 20 is a crash suspect
-		settle(3 * time.Second)
+		synctest.Sleep(3 * time.Second)
 		assert.Equal(t, []position{{0, 0}}, h.dead())
 		h.requireFinished()
 	})
@@ -104,7 +104,7 @@ func TestReplayedMessagesHaveBatchesOfTheirOwn(t *testing.T) {
 		const n, keys = 1000, 16
 		var replaying atomic.Bool
 		var replayCalls atomic.Int64
-		h := startBatches(t, batchSetup{BatchConfig: limits{Size: 500}, prepare: func(h *batchHost) {
+		h := startBatches(t, batchSetup{Size: 500, prepare: func(h *batchHost) {
 			h.runner.reread = func(_ *fetch.Partition, _ context.Context, offsets []int64, each func(*record) bool) (int, error) {
 				for _, offset := range offsets {
 					each(&record{Topic: "t", Offset: offset, Key: strconv.AppendInt(nil, offset%keys, 10)})
@@ -124,14 +124,14 @@ func TestReplayedMessagesHaveBatchesOfTheirOwn(t *testing.T) {
 			return nil
 		})
 		h.produce(0, n, keys)
-		settle(time.Second)
+		synctest.Sleep(time.Second)
 		replaying.Store(true)
 		h.produce(0, 300, keys/2)
-		settle(0)
+		synctest.Sleep(0)
 		requests := []*extension.ReplayRequest{replayOf(1, 0, n)}
 		h.runner.Replay(&h.claims[0].Partition, requests)
 		h.produce(0, 300, keys)
-		settle(5 * time.Second)
+		synctest.Sleep(5 * time.Second)
 		h.requireFinished()
 		results := h.runner.Replay(&h.claims[0].Partition, requests)
 		require.Len(t, results, n)

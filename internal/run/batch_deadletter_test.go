@@ -22,7 +22,7 @@ func TestCPULimitAppliesToTheOnDeadLetterCallsOfABatch(t *testing.T) {
 			return nil
 		}
 		oneCPU := func(h *batchHost) { h.runner.throttle.governor = newGovernor(1, 100*time.Millisecond) }
-		h := startBatches(t, batchSetup{Config: config, BatchConfig: BatchConfig[message]{Size: 200}, prepare: oneCPU},
+		h := startBatches(t, batchSetup{Config: config, Size: 200, prepare: oneCPU},
 			func(_ context.Context, ms []*message) error {
 				failed := failures{}
 				for _, m := range ms {
@@ -31,12 +31,12 @@ func TestCPULimitAppliesToTheOnDeadLetterCallsOfABatch(t *testing.T) {
 				return failed
 			})
 		h.produce(0, 200, 200)
-		settle(probeEvery / 2)
+		synctest.Sleep(probeEvery / 2)
 		assert.LessOrEqual(t, calls.Load(), int64(initialPerCPU), "too many calls started before the governor first measured the CPU")
-		settle(time.Second)
+		synctest.Sleep(time.Second)
 		assert.EqualValues(t, 200, calls.Load(), "calls that block need no CPU, so all must start")
 		close(release)
-		settle(time.Second)
+		synctest.Sleep(time.Second)
 		h.requireFinished()
 	})
 }

@@ -21,7 +21,7 @@ func startSlowDeadLetters(t *testing.T, concurrency int) (*batchHost, *atomic.In
 		time.Sleep(time.Second)
 		return nil
 	}
-	h := startBatches(t, batchSetup{Config: config, BatchConfig: limits{Size: 4}}, func(ctx context.Context, ms []*message) error {
+	h := startBatches(t, batchSetup{Config: config, Size: 4}, func(ctx context.Context, ms []*message) error {
 		time.Sleep(time.Second)
 		return failingEach(func(context.Context, int64) error { return Permanent(errDeclined) })(ctx, ms)
 	})
@@ -38,7 +38,7 @@ func TestADrainWaitsForAllDeadLettersOfABatch(t *testing.T) {
 			for _, after := range []time.Duration{500 * time.Millisecond, 1500 * time.Millisecond} {
 				inBubble(t, fmt.Sprint(name, " after ", after, ", Concurrency ", concurrency), func(t *testing.T) {
 					h, letters := startSlowDeadLetters(t, concurrency)
-					settle(after)
+					synctest.Sleep(after)
 					drain(h)
 					assert.EqualValues(t, 4, letters.Load())
 					h.requireFinished()
@@ -51,7 +51,7 @@ func TestADrainWaitsForAllDeadLettersOfABatch(t *testing.T) {
 func TestDeadLettersOfABatchAreHandledConcurrently(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, _ := startSlowDeadLetters(t, 16)
-		settle(2100 * time.Millisecond)
+		synctest.Sleep(2100 * time.Millisecond)
 		h.requireFinished()
 	})
 }
@@ -67,14 +67,14 @@ func TestQueuedOnDeadLetterCallStartsOnlyWithItsClaimAndAValidLease(t *testing.T
 	} {
 		inBubble(t, name, func(t *testing.T) {
 			h, letters := startSlowDeadLetters(t, 1)
-			settle(1500 * time.Millisecond)
+			synctest.Sleep(1500 * time.Millisecond)
 			f := h.runner.InFlight(&h.claims[0].Partition)
 			assert.Equal(t, []int{1, 3}, []int{f.Calls, f.InTransit}, "only the running callback may count as a call, because only a call can stall")
 			c.interrupt(h)
-			settle(time.Minute)
+			synctest.Sleep(time.Minute)
 			assert.Equal(t, c.before, letters.Load())
 			h.expireIn(time.Hour)
-			settle(time.Minute)
+			synctest.Sleep(time.Minute)
 			assert.Equal(t, c.after, letters.Load())
 			f = h.runner.InFlight(&h.claims[0].Partition)
 			assert.Zero(t, f.Calls+f.InTransit)
@@ -84,14 +84,14 @@ func TestQueuedOnDeadLetterCallStartsOnlyWithItsClaimAndAValidLease(t *testing.T
 
 func TestLaterMessagesOfAFailedKeyDoNotWaitForABatchToFill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := startBatches(t, batchSetup{BatchConfig: limits{Size: 4, Wait: time.Hour}}, failingEach(func(ctx context.Context, offset int64) error {
+		h := startBatches(t, batchSetup{Size: 4, Wait: time.Hour}, failingEach(func(ctx context.Context, offset int64) error {
 			if offset == 0 && Attempt(ctx) == 1 {
 				return errDeclined
 			}
 			return nil
 		}))
 		h.produceKeys(0, "a", "b", "a", "a")
-		settle(time.Second)
+		synctest.Sleep(time.Second)
 		assert.Equal(t, []string{"[0 1 2 3]", "[0]", "[2 3]"}, h.offsets())
 		h.requireFinished()
 	})
@@ -100,14 +100,14 @@ func TestLaterMessagesOfAFailedKeyDoNotWaitForABatchToFill(t *testing.T) {
 // A shutdown that cannot reach Kafka cancels its calls before the claims end.
 func TestCancelledBatchDoesNotCommitLaterMessagesOfAFailedKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := startBatches(t, batchSetup{BatchConfig: limits{Size: 3}}, func(ctx context.Context, ms []*message) error {
+		h := startBatches(t, batchSetup{Size: 3}, func(ctx context.Context, ms []*message) error {
 			<-ctx.Done()
 			return failures{ms[1]: ctx.Err()}
 		})
 		h.produceKeys(0, "a", "a", "a")
-		settle(0)
+		synctest.Sleep(0)
 		h.runner.cancel(errDeclined)
-		settle(0)
+		synctest.Sleep(0)
 		offset, finished := h.claims[0].Buffer.Progress()
 		assert.EqualValues(t, 1, offset)
 		assert.Empty(t, finished.Ranges)

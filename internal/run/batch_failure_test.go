@@ -47,7 +47,7 @@ func TestOneBadMessageInABatchIsFoundInFewCalls(t *testing.T) {
 			inBubble(t, fmt.Sprint(keys, " keys, offset ", bad), func(t *testing.T) {
 				h := startBatches(t, batchSetup{Config: withOptions(Options{MaxAttempts: 3})}, rejecting(bad, errDeclined))
 				h.produce(0, 1000, keys)
-				settle(5 * time.Second)
+				synctest.Sleep(5 * time.Second)
 				h.requireFinished()
 				assert.Equal(t, []position{{0, bad}}, h.dead())
 				calls := h.called()
@@ -74,7 +74,7 @@ func TestPermanentForABatchDeadLettersOnlyTheBadMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{Config: withOptions(Options{MaxOutage: time.Hour})}, rejecting(5, Permanent(errDeclined)))
 		h.produce(0, 1000, 1)
-		settle(time.Second)
+		synctest.Sleep(time.Second)
 		h.requireFinished()
 		assert.Equal(t, []position{{0, 5}}, h.dead())
 	})
@@ -85,12 +85,12 @@ func TestBadMessageThatBlocksEveryKeyOfABatchIsNotAnOutage(t *testing.T) {
 		inBubble(t, fmt.Sprint(keys, " keys"), func(t *testing.T) {
 			h := startBatches(t, batchSetup{Config: withOptions(Options{MaxAttempts: 1, MaxOutage: time.Hour})}, rejecting(617, errDeclined))
 			h.produce(0, 1000, keys)
-			settle(30 * time.Second)
+			synctest.Sleep(30 * time.Second)
 			assert.EqualValues(t, 617, h.claims[0].Buffer.Position())
 			assert.Less(t, len(h.called()), 60)
 			for range 5 { // as in Run, a message is taken to be bad only while others succeed
 				h.produce(0, 1, 5000)
-				settle(2 * time.Second)
+				synctest.Sleep(2 * time.Second)
 			}
 			h.requireFinished()
 			assert.Equal(t, []position{{0, 617}}, h.dead())
@@ -108,21 +108,21 @@ func TestOutageSplitsNoBatchAndMakesNoDeadLetter(t *testing.T) {
 				o.MaxOutage = time.Hour
 			}
 			back := time.Now().Add(2 * time.Minute)
-			h := startBatches(t, batchSetup{Config: withOptions(o), BatchConfig: limits{Size: 100}}, func(context.Context, []*message) error {
+			h := startBatches(t, batchSetup{Config: withOptions(o), Size: 100}, func(context.Context, []*message) error {
 				if time.Now().Before(back) {
 					return err
 				}
 				return nil
 			})
 			h.produce(0, 400, 400)
-			settle(2*time.Minute - 1)
+			synctest.Sleep(2*time.Minute - 1)
 			assert.Less(t, len(h.called()), 110)
 			assert.Subset(t, []int{100, 1}, h.sizes(), "expected only whole batches, and single messages that probe for the end of the outage")
 			troubles := h.runner.Troubles(h.runner.config.Clock.Mono())
 			require.Len(t, troubles, 1)
 			assert.ErrorIs(t, troubles[0].Err(), errDeclined)
 			during := len(h.called())
-			settle(6 * time.Second)
+			synctest.Sleep(6 * time.Second)
 			h.requireFinished()
 			assert.Empty(t, h.dead())
 			assert.LessOrEqual(t, len(h.called())-during, 8, "the batches are still whole")
@@ -133,7 +133,7 @@ func TestOutageSplitsNoBatchAndMakesNoDeadLetter(t *testing.T) {
 func TestTheBatchesOfALostPartitionDoNotDelayTheEndOfAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var back atomic.Bool
-		h := startBatches(t, batchSetup{partitions: 2, Config: withOptions(Options{MaxOutage: time.Hour}), BatchConfig: limits{Size: 10}},
+		h := startBatches(t, batchSetup{partitions: 2, Config: withOptions(Options{MaxOutage: time.Hour}), Size: 10},
 			func(context.Context, []*message) error {
 				if back.Load() {
 					return nil
@@ -141,12 +141,12 @@ func TestTheBatchesOfALostPartitionDoNotDelayTheEndOfAnOutage(t *testing.T) {
 				return errDeclined
 			})
 		h.produce(0, 10, 10)
-		settle(5 * time.Second)
+		synctest.Sleep(5 * time.Second)
 		h.produce(1, 500, 500)
-		settle(time.Second)
+		synctest.Sleep(time.Second)
 		h.lose(1)
 		back.Store(true)
-		settle(3 * time.Second)
+		synctest.Sleep(3 * time.Second)
 		assert.EqualValues(t, 10, h.claims[0].Buffer.Position())
 	})
 }
@@ -161,7 +161,7 @@ func TestOutageStopsTheSplittingOfAFailedBatch(t *testing.T) {
 			return errDeclined
 		})
 		h.produce(0, 1000, 1000)
-		settle(10 * time.Second)
+		synctest.Sleep(10 * time.Second)
 		assert.Subset(t, []int{1000, 500, 250, 1}, h.sizes())
 		assert.Less(t, len(h.called()), 20)
 	})
@@ -176,7 +176,7 @@ func TestBatchErrorsRedeliverLaterMessagesOfAFailedKey(t *testing.T) {
 			return nil
 		}))
 		h.produceKeys(0, "a", "b", "a", "b", "a", "", "a")
-		settle(2 * time.Second)
+		synctest.Sleep(2 * time.Second)
 		h.requireFinished()
 		assert.Equal(t, []string{"[0 1 2 3 4 5 6]", "[2]", "[4 6]"}, h.offsets())
 		assert.Equal(t, []position{{0, 2}}, h.dead())
@@ -189,7 +189,7 @@ func TestBatchErrorsRetryTheirMessagesTogetherAndCountAttempts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{Config: withOptions(Options{MaxAttempts: 3})}, failingEach(func(context.Context, int64) error { return errDeclined }))
 		h.produce(0, 12, 12)
-		settle(5 * time.Second)
+		synctest.Sleep(5 * time.Second)
 		h.requireFinished()
 		assert.Equal(t, []int{12, 12, 12}, h.sizes())
 		assert.Equal(t, 3, h.called()[2].attempt)
@@ -203,7 +203,7 @@ func TestBatchErrorsCountAnAttemptOnlyForTheFirstFailedMessageOfAKey(t *testing.
 			config := withOptions(Options{MaxAttempts: 3, MaxOutage: maxOutage})
 			h := startBatches(t, batchSetup{Config: config}, failingEach(func(context.Context, int64) error { return errDeclined }))
 			h.produceKeys(0, "a", "a")
-			settle(time.Minute)
+			synctest.Sleep(time.Minute)
 			h.requireFinished()
 			assert.Equal(t, []position{{0, 0}, {0, 1}}, h.dead())
 			calls := h.called()
@@ -225,7 +225,7 @@ func TestBatchErrorsHonourPermanentEvenIfTheKeyHasAnEarlierFailure(t *testing.T)
 			return nil
 		}))
 		h.produceKeys(0, "a", "a")
-		settle(time.Minute)
+		synctest.Sleep(time.Minute)
 		h.requireFinished()
 		assert.Equal(t, []string{"[0 1]", "[0]"}, h.offsets())
 		assert.Equal(t, []position{{0, 1}}, h.dead())
@@ -235,16 +235,16 @@ func TestBatchErrorsHonourPermanentEvenIfTheKeyHasAnEarlierFailure(t *testing.T)
 func TestBatchErrorsHonourRetryAfterEvenIfTheKeyHasAnEarlierFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		h := startBatches(t, batchSetup{Config: withOptions(Options{MaxAttempts: 1}), BatchConfig: limits{Size: 3}}, failingEach(func(_ context.Context, offset int64) error {
+		h := startBatches(t, batchSetup{Config: withOptions(Options{MaxAttempts: 1}), Size: 3}, failingEach(func(_ context.Context, offset int64) error {
 			if offset < 2 && time.Since(began) < time.Second {
 				return Delay(errDeclined, time.Duration(1+9*offset)*time.Second, false)
 			}
 			return nil
 		}))
 		h.produceKeys(0, "a", "a", "b")
-		settle(10*time.Second - 1)
+		synctest.Sleep(10*time.Second - 1)
 		assert.Equal(t, []string{"[0 1 2]", "[0]"}, h.offsets())
-		settle(1)
+		synctest.Sleep(1)
 		h.requireFinished()
 		assert.Empty(t, h.dead())
 	})
@@ -261,9 +261,9 @@ func TestOutageReportedThroughBatchErrorsMakesNoDeadLetter(t *testing.T) {
 		}))
 		for range 5 {
 			h.produce(0, 1000, 10_000)
-			settle(time.Second)
+			synctest.Sleep(time.Second)
 		}
-		settle(2 * time.Minute)
+		synctest.Sleep(2 * time.Minute)
 		h.requireFinished()
 		assert.Empty(t, h.dead())
 	})
@@ -277,7 +277,7 @@ func TestAFewBatchesThatNeedNoDependencyDoNotEndAnOutage(t *testing.T) {
 			back := time.Now().Add(time.Minute)
 			setup := batchSetup{
 				partitions: partitions, quiet: true, Config: withOptions(Options{MaxAttempts: 5, MaxOutage: 5 * time.Minute}),
-				BatchConfig: limits{ByPartition: true},
+				ByPartition: true,
 			}
 			h := startBatches(t, setup, func(ctx context.Context, ms []*message) error {
 				switch time.Sleep(5 * time.Millisecond); {
@@ -294,7 +294,7 @@ func TestAFewBatchesThatNeedNoDependencyDoNotEndAnOutage(t *testing.T) {
 				}
 				time.Sleep(2 * time.Second)
 			}
-			settle(time.Minute)
+			synctest.Sleep(time.Minute)
 			h.requireFinished()
 			assert.Zero(t, len(h.dead()), "expected no dead letters")
 		})
@@ -318,9 +318,9 @@ func TestLaterMessagesOfAFailedKeyDoNotCountAsSuccessesInAnOutage(t *testing.T) 
 		for i := range 10 {
 			key := strconv.Itoa(i)
 			h.produceKeys(0, key, key, key)
-			settle(2 * time.Second)
+			synctest.Sleep(2 * time.Second)
 		}
-		settle(2 * time.Minute)
+		synctest.Sleep(2 * time.Minute)
 		assert.Empty(t, h.dead())
 		h.requireFinished()
 	})
@@ -331,7 +331,7 @@ func TestBatchesCancelledByAShutdownCountNoFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const partitions = 500
 		setup := batchSetup{
-			partitions: partitions, BatchConfig: limits{Size: 1}, Config: withOptions(Options{MaxAttempts: 1, Concurrency: partitions}),
+			partitions: partitions, Size: 1, Config: withOptions(Options{MaxAttempts: 1, Concurrency: partitions}),
 		}
 		h := startBatches(t, setup, func(ctx context.Context, _ []*message) error {
 			<-ctx.Done()
@@ -340,10 +340,10 @@ func TestBatchesCancelledByAShutdownCountNoFailure(t *testing.T) {
 		for id := range partitions {
 			h.produce(id, 1, 1)
 		}
-		settle(time.Minute)
+		synctest.Sleep(time.Minute)
 		require.Len(t, h.called(), partitions)
 		h.runner.cancel(errDeclined)
-		settle(0)
+		synctest.Sleep(0)
 		assert.Empty(t, h.dead())
 	})
 }
@@ -356,7 +356,7 @@ func TestInterruptedBatchCountsNoFailure(t *testing.T) {
 	}{
 		"lost partition": {func(h *batchHost) { h.lose(1) }, errDeclined, 4},
 		"skip":           {func(h *batchHost) { h.skip(1, 1) }, sentinel.ErrSkipped, 7},
-		"lease":          {func(h *batchHost) { h.expireIn(0); settle(2 * time.Second); h.expireIn(time.Hour) }, sentinel.ErrSuspended, 8},
+		"lease":          {func(h *batchHost) { h.expireIn(0); synctest.Sleep(2 * time.Second); h.expireIn(time.Hour) }, sentinel.ErrSuspended, 8},
 	} {
 		for _, result := range []string{"nil", "an error", "BatchErrors"} {
 			inBubble(t, name+", returns "+result, func(t *testing.T) {
@@ -380,9 +380,9 @@ func TestInterruptedBatchCountsNoFailure(t *testing.T) {
 				})
 				h.produce(0, 4, 2)
 				h.produce(1, 4, 1)
-				settle(time.Second)
+				synctest.Sleep(time.Second)
 				c.interrupt(h)
-				settle(time.Nanosecond)
+				synctest.Sleep(time.Nanosecond)
 				want := []int{8, c.again}
 				if result == "nil" {
 					want = want[:1]
@@ -408,9 +408,9 @@ func TestSkipOfAFailedMessageRedeliversTheRestOfItsKeyInTheBatch(t *testing.T) {
 			return failures{ms[2]: ctx.Err()}
 		})
 		h.produceKeys(0, "a", "b", "a", "b", "a", "a")
-		settle(time.Second)
+		synctest.Sleep(time.Second)
 		h.skip(0, 2)
-		settle(0)
+		synctest.Sleep(0)
 		assert.Equal(t, []string{"[0 1 2 3 4 5]", "[4 5]"}, h.offsets())
 		assert.Empty(t, h.dead())
 		h.requireFinished()
@@ -419,7 +419,7 @@ func TestSkipOfAFailedMessageRedeliversTheRestOfItsKeyInTheBatch(t *testing.T) {
 
 func TestHungBatchBlocksItsKeysUntilAllItsMessagesAreSkipped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := startBatches(t, batchSetup{Config: withOptions(Options{Concurrency: 1}), BatchConfig: limits{Size: 2}}, func(_ context.Context, ms []*message) error {
+		h := startBatches(t, batchSetup{Config: withOptions(Options{Concurrency: 1}), Size: 2}, func(_ context.Context, ms []*message) error {
 			if ms[0].Offset == 0 {
 				time.Sleep(time.Hour)
 				return errDeclined
@@ -427,14 +427,14 @@ func TestHungBatchBlocksItsKeysUntilAllItsMessagesAreSkipped(t *testing.T) {
 			return nil
 		})
 		h.produce(0, 4, 1)
-		settle(0)
+		synctest.Sleep(0)
 		h.skip(0, 1)
-		settle(time.Minute)
+		synctest.Sleep(time.Minute)
 		assert.Equal(t, []string{"[0 1]"}, h.offsets())
 		h.skip(0, 0)
-		settle(time.Minute)
+		synctest.Sleep(time.Minute)
 		assert.Equal(t, []string{"[0 1]", "[2 3]"}, h.offsets())
-		settle(time.Hour)
+		synctest.Sleep(time.Hour)
 		h.requireFinished()
 	})
 }
@@ -449,7 +449,7 @@ func TestTimeoutFailsABatchAndItsContextEndsWithTheCall(t *testing.T) {
 			return ctx.Err()
 		})
 		h.produce(0, 4, 4)
-		settle(61 * time.Second)
+		synctest.Sleep(61 * time.Second)
 		assert.Equal(t, []int{4, 2, 2}, h.sizes())
 		assert.ErrorIs(t, (*last.Load()).Err(), context.Canceled)
 		h.requireFinished()
@@ -465,7 +465,7 @@ func TestLogRedactsEveryMessageOfAFailedBatch(t *testing.T) {
 			return nil
 		})
 		h.produceKeys(0, "first", "secret")
-		settle(time.Second)
+		synctest.Sleep(time.Second)
 		assert.Equal(t, "t/0: offset 0 failed, retrying its batch of 2 messages, in which any may be at fault: duplicate key [redacted]",
 			strings.Join(h.logged(), "\n"))
 	})

@@ -20,7 +20,7 @@ func TestSlowSmallBatchesKeepNoMemoryOfEarlierLargeOnes(t *testing.T) {
 	for _, small := range []int{1, size} { // a partial batch goes through the key queue, and a full one starts directly
 		inBubble(t, fmt.Sprint(small), func(t *testing.T) {
 			release := make(chan struct{})
-			setup := batchSetup{BatchConfig: BatchConfig[message]{Size: size}, maxBuffered: budget, partitions: 16, quiet: true}
+			setup := batchSetup{Size: size, maxBuffered: budget, partitions: 16, quiet: true}
 			h := startBatches(t, setup, func(_ context.Context, ms []*message) error {
 				if len(ms[0].Value) == 1 {
 					<-release
@@ -31,14 +31,14 @@ func TestSlowSmallBatchesKeepNoMemoryOfEarlierLargeOnes(t *testing.T) {
 			for id := 1; id < 16; id++ {
 				h.value = make([]byte, 18<<10)
 				h.produce(0, size, size)
-				settle(2 * time.Second)
+				synctest.Sleep(2 * time.Second)
 				h.value = []byte("x")
 				h.produce(id, small, small)
-				settle(2 * time.Second)
+				synctest.Sleep(2 * time.Second)
 			}
 			assert.Less(t, testenv.LiveHeap()-before, int64(budget/2))
 			close(release)
-			settle(time.Second)
+			synctest.Sleep(time.Second)
 			h.requireFinished()
 		})
 	}
@@ -63,7 +63,7 @@ func TestBatchSizeLimitMayRiseWhileTheBatchIsFilling(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const budget = 4 << 20
 		release := make(chan struct{})
-		setup := emitSetup{batches: true, batchSetup: batchSetup{partitions: 3, maxBuffered: budget}}
+		setup := emitSetup{batches: true, partitions: 3, maxBuffered: budget}
 		h := startEmitting(t, setup, func(h *emitHost, _ context.Context, m *message) error {
 			if m.Partition == 0 {
 				return h.emit(m, "out", strings.Repeat("x", budget/8))
@@ -77,14 +77,14 @@ func TestBatchSizeLimitMayRiseWhileTheBatchIsFilling(t *testing.T) {
 		entries := h.expect(0)
 		h.claims[2].Buffer.Hold(budget) // another partition takes the memory, which limits batches to four messages
 		h.produce(1, 1, 1)              // while this call runs, later batches must go through the key queue
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 
 		raise := func() { h.claims[2].Buffer.Hold(-budget) }
 		c.once.Store(&raise)
 		h.produce(1, 20, 20)
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		close(release)
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		h.finish(entries...)
 		h.requireFinished()
 	})

@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -195,7 +196,7 @@ func TestBatchesUnderRandomFailuresMovesAndSkips(t *testing.T) {
 			l.mu.Lock()
 			l.calm = true
 			l.mu.Unlock()
-			settle(10 * time.Minute)
+			synctest.Sleep(10 * time.Minute)
 			h.requireFinished()
 			for p := range l.previous {
 				if n := l.finished[p]; n == 0 || n > 1 && clean {

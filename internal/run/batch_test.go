@@ -38,11 +38,11 @@ func TestBatchStartsWhenItIsFullOrAfterWait(t *testing.T) {
 		messages      int
 		atOnce, later []int
 	}{
-		"Size":                            {batchSetup{BatchConfig: limits{Size: 4}}, 10, []int{4, 4}, []int{2}},
-		"Bytes":                           {batchSetup{BatchConfig: limits{Bytes: 24}}, 7, []int{3, 3}, []int{1}},
-		"next message would exceed Bytes": {batchSetup{BatchConfig: limits{Bytes: 31}}, 7, []int{3, 3}, []int{1}},
-		"oversized":                       {batchSetup{BatchConfig: limits{Bytes: 7}}, 2, []int{1, 1}, nil},
-		"MaxInFlight":                     {batchSetup{BatchConfig: limits{MaxInFlight: 5}}, 12, []int{5, 5}, []int{2}},
+		"Size":                            {batchSetup{Size: 4}, 10, []int{4, 4}, []int{2}},
+		"Bytes":                           {batchSetup{Bytes: 24}, 7, []int{3, 3}, []int{1}},
+		"next message would exceed Bytes": {batchSetup{Bytes: 31}, 7, []int{3, 3}, []int{1}},
+		"oversized":                       {batchSetup{Bytes: 7}, 2, []int{1, 1}, nil},
+		"MaxInFlight":                     {batchSetup{MaxInFlight: 5}, 12, []int{5, 5}, []int{2}},
 		"memory":                          {batchSetup{maxBuffered: 2 * 4 * taskBytes[message]()}, 9, []int{4, 4}, []int{1}},
 		"key function":                    {batchSetup{Config: byKey}, 2500, []int{1000, 1000}, []int{500}},
 	} {
@@ -50,9 +50,9 @@ func TestBatchStartsWhenItIsFullOrAfterWait(t *testing.T) {
 			c.setup.Concurrency = 1
 			h := startBatches(t, c.setup, succeed)
 			h.produce(0, c.messages, 10)
-			settle(time.Second - 1)
+			synctest.Sleep(time.Second - 1)
 			assert.Equal(t, c.atOnce, h.sizes())
-			settle(1)
+			synctest.Sleep(1)
 			assert.Equal(t, append(c.atOnce, c.later...), h.sizes())
 			h.requireFinished()
 		})
@@ -62,9 +62,9 @@ func TestBatchStartsWhenItIsFullOrAfterWait(t *testing.T) {
 func TestBacklogFillsBatchesEvenAfterWaitHasPassed(t *testing.T) {
 	for name, key := range map[string]func(*message) []byte{"record's key": nil, "key function": func(m *message) []byte { return m.Key }} {
 		inBubble(t, name, func(t *testing.T) {
-			h := startBatches(t, batchSetup{Config: Config[message]{Key: key, Options: Options{Concurrency: 1}}}, sleeping(2*time.Second))
+			h := startBatches(t, batchSetup{Key: key, Concurrency: 1}, sleeping(2*time.Second))
 			h.produce(0, 4000, 4000)
-			settle(time.Minute)
+			synctest.Sleep(time.Minute)
 			assert.Equal(t, []int{1000, 1000, 1000, 1000}, h.sizes())
 		})
 	}
@@ -83,7 +83,7 @@ func TestSlowTrafficFillsBatchesWithinWait(t *testing.T) {
 				h.produce(i%12, 1, 8)
 				time.Sleep(5 * time.Millisecond)
 			}
-			settle(3 * time.Second)
+			synctest.Sleep(3 * time.Second)
 			h.requireFinished()
 			calls := h.called()
 			for i, call := range calls {
@@ -100,11 +100,11 @@ func TestSlowTrafficFillsBatchesWithinWait(t *testing.T) {
 
 func TestByPartitionBatchesHoldOnePartitionEach(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := startBatches(t, batchSetup{partitions: 3, BatchConfig: limits{Size: 10, ByPartition: true}}, succeed)
+		h := startBatches(t, batchSetup{partitions: 3, Size: 10, ByPartition: true}, succeed)
 		for id := range 3 {
 			h.produce(id, 13, 100)
 		}
-		settle(time.Second)
+		synctest.Sleep(time.Second)
 		assert.Equal(t, []int{10, 10, 10, 3, 3, 3}, h.sizes())
 		for _, call := range h.called() {
 			assert.False(t, slices.ContainsFunc(call.messages, func(p position) bool { return p.partition != call.messages[0].partition }))
@@ -116,14 +116,14 @@ func TestBusyPartitionDoesNotKeepAQuietOneOutOfBatches(t *testing.T) {
 	for _, byPartition := range []bool{false, true} {
 		inBubble(t, fmt.Sprint("ByPartition ", byPartition), func(t *testing.T) {
 			h := startBatches(t, batchSetup{
-				partitions: 2, Config: withOptions(Options{Concurrency: 1}), BatchConfig: limits{Size: 10, ByPartition: byPartition},
+				partitions: 2, Config: withOptions(Options{Concurrency: 1}), Size: 10, ByPartition: byPartition,
 			}, sleeping(100*time.Millisecond))
 			h.produce(0, 300, 100)
-			settle(250 * time.Millisecond)
+			synctest.Sleep(250 * time.Millisecond)
 			h.produce(1, 1, 1)
-			settle(1300 * time.Millisecond)
+			synctest.Sleep(1300 * time.Millisecond)
 			assert.EqualValues(t, 1, h.claims[1].Buffer.Position())
-			settle(time.Minute)
+			synctest.Sleep(time.Minute)
 		})
 	}
 }
@@ -145,10 +145,10 @@ func TestBatchesOfABacklogRunConcurrently(t *testing.T) {
 			}
 			h.produceKeys(id, keys...)
 		}
-		settle(8 * 20 * time.Millisecond)
+		synctest.Sleep(8 * 20 * time.Millisecond)
 		t.Log("full batches at a time:", handled.Load()/8/1000)
 		assert.GreaterOrEqual(t, handled.Load(), int64(8*12*1000), "expected three times the throughput of one writer per partition")
-		settle(2 * time.Second)
+		synctest.Sleep(2 * time.Second)
 		h.requireFinished()
 	})
 }
@@ -156,18 +156,18 @@ func TestBatchesOfABacklogRunConcurrently(t *testing.T) {
 func TestAHandoverDoesNotWaitForABatchToFill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const call = 300 * time.Millisecond
-		h := startBatches(t, batchSetup{partitions: 3, BatchConfig: limits{Size: 200, Wait: 10 * time.Second}}, sleeping(call))
+		h := startBatches(t, batchSetup{partitions: 3, Size: 200, Wait: 10 * time.Second}, sleeping(call))
 		for move := range 10 {
 			for id := range 3 {
 				h.produce(id, 250, 33)
 			}
-			settle(100 * time.Millisecond)
+			synctest.Sleep(100 * time.Millisecond)
 			began := time.Now()
 			h.drain(move % 3)
 			assert.LessOrEqual(t, time.Since(began), call)
 			h.restart(move % 3)
 		}
-		settle(time.Minute)
+		synctest.Sleep(time.Minute)
 		h.requireFinished()
 		newest, total := map[[2]int64]int64{}, 0
 		for _, call := range h.called() {
@@ -183,10 +183,10 @@ func TestAHandoverDoesNotWaitForABatchToFill(t *testing.T) {
 
 func TestShutdownLeavesAPartialBatchToTheNextOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := startBatches(t, batchSetup{Config: withOptions(Options{KeepPartitions: true}), BatchConfig: limits{Size: 10, Wait: 10 * time.Second}},
+		h := startBatches(t, batchSetup{Config: withOptions(Options{KeepPartitions: true}), Size: 10, Wait: 10 * time.Second},
 			sleeping(time.Second))
 		h.produce(0, 15, 100)
-		settle(0)
+		synctest.Sleep(0)
 		began := time.Now()
 		h.stop()
 		<-h.closed
@@ -198,9 +198,9 @@ func TestShutdownLeavesAPartialBatchToTheNextOwner(t *testing.T) {
 
 func TestMessagesThatWaitForABatchAreNotInFlight(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := startBatches(t, batchSetup{BatchConfig: limits{Wait: time.Hour}}, succeed)
+		h := startBatches(t, batchSetup{Wait: time.Hour}, succeed)
 		h.produce(0, 20, 1)
-		settle(time.Minute)
+		synctest.Sleep(time.Minute)
 		p, now := &h.claims[0].Partition, h.runner.config.Clock.Mono()
 		_, starved := h.runner.Starved(p)
 		assert.Equal(t, InFlight{}, h.runner.InFlight(p))
@@ -214,16 +214,16 @@ func TestNoBatchHasMessagesOfAPausedPartitionOrStartsWithoutALease(t *testing.T)
 		h := startBatches(t, batchSetup{partitions: 2}, succeed)
 		h.produce(0, 3, 2)
 		h.produce(1, 5, 2)
-		settle(0)
+		synctest.Sleep(0)
 		h.claims[0].gateClosed.Store(true)
-		settle(time.Minute)
+		synctest.Sleep(time.Minute)
 		assert.Equal(t, []int{5}, h.sizes())
 		h.expireIn(0)
 		h.claims[0].reopen()
-		settle(time.Minute)
+		synctest.Sleep(time.Minute)
 		assert.Equal(t, []int{5}, h.sizes())
 		h.expireIn(time.Hour)
-		settle(0)
+		synctest.Sleep(0)
 		assert.Equal(t, []int{5, 3}, h.sizes())
 	})
 }
@@ -232,12 +232,12 @@ func TestLoweredRateLimitAppliesToTheBatchThatIsFilling(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{}, succeed)
 		h.produce(0, 900, 900)
-		settle(500 * time.Millisecond)
+		synctest.Sleep(500 * time.Millisecond)
 		h.runner.SetRateLimit(10)
-		settle(5 * time.Second)
+		synctest.Sleep(5 * time.Second)
 		assert.LessOrEqual(t, h.runner.Stats().Handled, int64(55))
 		assert.LessOrEqual(t, slices.Max(h.sizes()), 2)
-		settle(2 * time.Minute)
+		synctest.Sleep(2 * time.Minute)
 		h.requireFinished()
 	})
 }
@@ -246,10 +246,10 @@ func TestALoweredRateLimitDoesNotStopBatches(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startBatches(t, batchSetup{Config: withOptions(Options{RateLimit: 5000})}, succeed)
 		h.produce(0, 8000, 8000)
-		settle(1010 * time.Millisecond)
+		synctest.Sleep(1010 * time.Millisecond)
 		h.runner.SetRateLimit(10)
 		before := h.runner.Stats().Handled
-		settle(time.Minute)
+		synctest.Sleep(time.Minute)
 		assert.InDelta(t, 600, h.runner.Stats().Handled-before, 30)
 	})
 }
@@ -259,7 +259,7 @@ func TestRateLimitCountsTheMessagesOfBatches(t *testing.T) {
 		inBubble(t, strconv.Itoa(limit), func(t *testing.T) {
 			h := startBatches(t, batchSetup{Config: withOptions(Options{RateLimit: float64(limit)})}, succeed)
 			h.produce(0, 10*limit, 1000)
-			settle(10*time.Second + 100*time.Millisecond)
+			synctest.Sleep(10*time.Second + 100*time.Millisecond)
 			h.requireFinished()
 			calls := h.called()
 			assert.Len(t, calls[0].messages, max(limit/5, 1))
@@ -281,7 +281,7 @@ func TestBatchStatsCountMessagesAndSplitTheCostAmongPartitions(t *testing.T) {
 		h := startBatches(t, batchSetup{partitions: 2, Config: withOptions(Options{BalanceByLoad: true})}, sleeping(time.Second))
 		h.produce(0, 30, 5)
 		h.produce(1, 10, 5)
-		settle(2 * time.Second)
+		synctest.Sleep(2 * time.Second)
 		stats, cost := h.runner.Stats(), h.runner.Cost(&h.claims[0].Partition)
 		assert.EqualValues(t, 40, stats.Handled)
 		assert.Equal(t, Durations{1, time.Second, time.Second, time.Second}, stats.HandlerTime)

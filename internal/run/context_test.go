@@ -38,7 +38,7 @@ func TestHandlerContextEndsWhenTheCallReturns(t *testing.T) {
 			return nil
 		}})
 		h.add(3000)
-		settle(time.Minute)
+		synctest.Sleep(time.Minute)
 		assert.Len(t, kept, 3001)
 		for _, ctx := range kept {
 			require.Error(t, ctx.Err())
@@ -134,7 +134,7 @@ func TestCallContextBehavesLikeTheStandardOneWheneverItIsFirstUsed(t *testing.T)
 						}
 						pairs = append(pairs, children)
 					case "wait":
-						pass(2 * time.Second)
+						synctest.Sleep(2 * time.Second)
 					case "cancel":
 						cancel(errDeclined)
 						c.cancel(errDeclined)
@@ -164,7 +164,7 @@ func TestTimeoutCostsACallThatIgnoresItsContextNoRealContext(t *testing.T) {
 		})
 		h.warmUp(0)
 		h.produce(0, 100, 10)
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		require.Len(t, kept, 100)
 		for _, ctx := range kept {
 			require.Same(t, returned, ctx.state.Load())
@@ -184,10 +184,10 @@ func TestEachCallGetsItsWholeTimeout(t *testing.T) {
 					return nil
 				})
 				h.warmUp(0)
-				pass(0)
+				synctest.Sleep(0)
 				h.runner.host = slowHost{h.runner.host} // time passes between a call's admission and its start
 				h.produce(0, 20, 10)
-				pass(time.Second / 2)
+				synctest.Sleep(time.Second / 2)
 				h.requireFinished()
 			})
 		})
@@ -219,11 +219,11 @@ func TestContextEndsAtOnceWithItsClaimAndNoOther(t *testing.T) {
 				}
 				h.produce(0, 10, 1)
 				h.produce(1, 10, 1)
-				pass(time.Second)
+				synctest.Sleep(time.Second)
 				h.lose(0)
 				assert.Equal(t, context.Canceled, waiting[0].Err())
 				assert.Equal(t, errDeclined, context.Cause(waiting[0]))
-				pass(time.Second)
+				synctest.Sleep(time.Second)
 				assert.NoError(t, waiting[1].Err())
 			})
 		})
@@ -244,7 +244,7 @@ func TestCancellingACallReachesNoOtherCallOfItsWorker(t *testing.T) {
 		})
 		h.warmUp(0)
 		h.produce(0, 30, 1)
-		pass(time.Hour)
+		synctest.Sleep(time.Hour)
 		require.Len(t, kept, 30)
 		for offset, ctx := range kept {
 			want := context.Canceled
@@ -267,10 +267,10 @@ func TestTimeoutRemainsTheCauseIfAShutdownCancelsTheCallLater(t *testing.T) {
 		})
 		for range unused {
 			h.produce(0, 1, 2)
-			pass(40 * time.Second)
+			synctest.Sleep(40 * time.Second)
 		}
 		h.stop()
-		pass(0)
+		synctest.Sleep(0)
 		assert.Equal(t, context.DeadlineExceeded, context.Cause(unused[0]))
 		assert.Equal(t, sentinel.ErrTerminated, context.Cause(unused[1]))
 	})
@@ -281,7 +281,7 @@ func TestHeapDoesNotGrowWithCallsSkipsAndChangesOfConcurrency(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var h *fakeHost
 		var calls atomic.Int64
-		h = startHost(t, Config[message]{Options: Options{Timeout: time.Hour}, Handler: func(ctx context.Context, m *message) error {
+		h = startHost(t, Config[message]{Timeout: time.Hour, Handler: func(ctx context.Context, m *message) error {
 			calls.Add(1)
 			_ = ctx.Done()
 			time.Sleep(time.Millisecond)
@@ -298,7 +298,7 @@ func TestHeapDoesNotGrowWithCallsSkipsAndChangesOfConcurrency(t *testing.T) {
 			for range times {
 				h.runner.SetConcurrency(each / 2)
 				h.add(each)
-				pass(2 * abandonAfter)
+				synctest.Sleep(2 * abandonAfter)
 			}
 			return testenv.LiveHeap()
 		}

@@ -108,7 +108,7 @@ func TestCrashSuspectsRunAloneAndOtherMessagesConcurrently(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := groupWithSuspects()
 		var running, alone, together atomic.Int64
-		h := g.start(t, Config[message]{Options: Options{MaxCrashes: 2}, Handler: func(ctx context.Context, m *message) error {
+		h := g.start(t, Config[message]{MaxCrashes: 2, Handler: func(ctx context.Context, m *message) error {
 			running.Add(1)
 			defer running.Add(-1)
 			first, _ := g.status()
@@ -150,7 +150,7 @@ func TestMessageThatReachesMaxCrashesGoesToOnDeadLetter(t *testing.T) {
 		g.crashWith(extension.CrashReport{Alone: true, Offset: 25})
 		g.crashWith(extension.CrashReport{Alone: true, Offset: 25})
 		h := g.start(t, Config[message]{
-			Options: Options{MaxCrashes: 2},
+			MaxCrashes: 2,
 			Handler: func(_ context.Context, m *message) error {
 				assert.NotEqualValues(t, 25, m.Offset)
 				return nil
@@ -172,7 +172,7 @@ func TestCrashSuspectCanBeSkippedWhileItsCrashReportIsBeingWritten(t *testing.T)
 	synctest.Test(t, func(t *testing.T) {
 		g := groupWithSuspects()
 		var calls atomic.Int64
-		h := g.start(t, Config[message]{Options: Options{MaxCrashes: 2}, Handler: func(context.Context, *message) error {
+		h := g.start(t, Config[message]{MaxCrashes: 2, Handler: func(context.Context, *message) error {
 			calls.Add(1)
 			return nil
 		}})

@@ -15,7 +15,7 @@ func TestCrashSuspectSearchContinuesWhileAMessageWaitsBehindARetry(t *testing.T)
 		synctest.Test(t, func(t *testing.T) {
 			g := groupWithSuspects()
 			h := g.start(t, Config[message]{
-				Options: Options{MaxCrashes: 2, MaxAttempts: 40},
+				MaxCrashes: 2, MaxAttempts: 40,
 				Handler: func(ctx context.Context, m *message) error {
 					if m.Offset == 0 {
 						if Attempt(ctx) == 1 {
@@ -43,7 +43,7 @@ func TestCrashSuspectSearchContinuesWhileAMessageWaitsBehindARetry(t *testing.T)
 func TestLaterRetriesDoNotProlongTheCrashSuspectSearch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := groupWithSuspects()
-		h := g.start(t, Config[message]{Options: Options{MaxCrashes: 2}, Handler: func(ctx context.Context, _ *message) error {
+		h := g.start(t, Config[message]{MaxCrashes: 2, Handler: func(ctx context.Context, _ *message) error {
 			if Attempt(ctx) < 5 {
 				return errDeclined
 			}
@@ -63,7 +63,7 @@ func TestCrashSuspectIsNotRecordedWhileALimitDelaysItsCall(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			g := groupWithSuspects()
 			var started [30]atomic.Bool
-			h := g.start(t, Config[message]{Options: Options{MaxCrashes: 2, RateLimit: rate}, Handler: func(_ context.Context, m *message) error {
+			h := g.start(t, Config[message]{MaxCrashes: 2, RateLimit: rate, Handler: func(_ context.Context, m *message) error {
 				if again := started[m.Offset].Swap(true); m.Offset == 19 && !again && rate == 0 {
 					time.Sleep(50 * time.Millisecond)
 					return Delay(errDeclined, 30*time.Second, true)
@@ -90,7 +90,7 @@ func TestCrashSuspectsStillRunAloneAfterAPause(t *testing.T) {
 			g := groupWithSuspects()
 			var down atomic.Bool
 			var alone atomic.Int64
-			setup := batchSetup{partitions: 2, Config: Config[message]{Coordination: g, Options: Options{MaxCrashes: 2}}}
+			setup := batchSetup{partitions: 2, Coordination: g, MaxCrashes: 2}
 			h := startEmitting(t, emitSetup{batchSetup: setup}, func(_ *emitHost, _ context.Context, m *message) error {
 				if m.Partition == 1 && down.Swap(false) {
 					return Delay(errDeclined, 30*time.Second, true)
@@ -105,16 +105,16 @@ func TestCrashSuspectsStillRunAloneAfterAPause(t *testing.T) {
 			h.claims[0].InheritCrashes(g.epoch, &g.state)
 			g.mu.Unlock()
 			h.produce(0, 30, 1)
-			pass(time.Second)
+			synctest.Sleep(time.Second)
 			if pause == "by an operator" {
 				h.claims[0].gateClosed.Store(true)
-				pass(30 * time.Second)
+				synctest.Sleep(30 * time.Second)
 				h.claims[0].reopen()
 			} else {
 				down.Store(true)
 				h.produce(1, 1, 1)
 			}
-			pass(time.Minute)
+			synctest.Sleep(time.Minute)
 			h.requireFinished()
 			assert.EqualValues(t, 10, alone.Load(), "wrong number of suspects that ran alone")
 			r, _ := g.status()

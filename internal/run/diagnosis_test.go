@@ -56,7 +56,7 @@ func TestOnlyNearTotalFailureLooksLikeAnOutage(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var percent atomic.Int64
 			percent.Store(share)
-			h := startHost(t, Config[message]{Options: Options{RetryBackoffMin: time.Minute, RetryBackoffMax: time.Minute}, Handler: failing(&percent)})
+			h := startHost(t, Config[message]{RetryBackoffMin: time.Minute, RetryBackoffMax: time.Minute, Handler: failing(&percent)})
 			h.trickle(5 * time.Second)
 			assert.Equal(t, want, h.cause(), "%d%%", share)
 
@@ -73,7 +73,7 @@ func TestHighRateOfDeadLettersIsReported(t *testing.T) {
 			var percent atomic.Int64
 			percent.Store(share)
 			h := startHost(t, Config[message]{
-				Options: Options{MaxAttempts: 1}, Handler: failing(&percent), OnDeadLetter: func(context.Context, *message, error) error { return nil },
+				MaxAttempts: 1, Handler: failing(&percent), OnDeadLetter: func(context.Context, *message, error) error { return nil },
 			})
 			h.trickle(10 * time.Second)
 			found := h.findings()
@@ -103,7 +103,7 @@ func TestHotKeyIsReportedOnlyWhileConcurrencyIsUnused(t *testing.T) {
 		percent     int
 	}{{1, 8, 100}, {2, 8, 50}, {1, 1, 0}, {1000, 8, 0}} {
 		synctest.Test(t, func(t *testing.T) {
-			h := startHost(t, Config[message]{Options: Options{Concurrency: c.concurrency}, Handler: func(context.Context, *message) error {
+			h := startHost(t, Config[message]{Concurrency: c.concurrency, Handler: func(context.Context, *message) error {
 				time.Sleep(100 * time.Millisecond)
 				return nil
 			}})
@@ -136,7 +136,7 @@ func TestDeadLettersAreReportedBeforeTheirTransactionEnds(t *testing.T) {
 		s.transactions = true
 		h := startEmitting(t, s, func(*emitHost, context.Context, *message) error { return Permanent(errDeclined) })
 		h.produce(0, 10, 10)
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		require.Len(t, h.take(), 10)
 		var found []extension.Condition
 		require.NotPanics(t, func() { found = h.findings() })
@@ -155,9 +155,9 @@ func TestFailedBatchIsReportedAsABatchAndNotAsOneBadMessage(t *testing.T) {
 			return errDeclined
 		})
 		h.produce(0, 100, 100)
-		pass(5 * time.Second)
+		synctest.Sleep(5 * time.Second)
 		assert.True(t, h.runner.InFlight(&h.claims[0].Partition).Batch)
-		pass(4 * time.Second)
+		synctest.Sleep(4 * time.Second)
 		troubles := h.runner.Troubles(h.runner.config.Clock.Mono())
 		require.Len(t, troubles, 1)
 		c, _ := troubles[0].Condition()
@@ -167,12 +167,12 @@ func TestFailedBatchIsReportedAsABatchAndNotAsOneBadMessage(t *testing.T) {
 
 func TestLongWaitForABatchToFillIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := startBatches(t, batchSetup{BatchConfig: limits{Wait: time.Hour}}, succeed)
+		h := startBatches(t, batchSetup{Wait: time.Hour}, succeed)
 		h.produce(0, 20, 1) // 20 messages with one key, which must not be reported as a hot key
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 		require.Len(t, h.findings(), 1)
 		assert.Equal(t, extension.CauseGathering, h.findings()[0].Cause)
-		pass(time.Hour)
+		synctest.Sleep(time.Hour)
 		assert.Empty(t, h.findings())
 	})
 }
@@ -182,9 +182,9 @@ func TestOutputsThatStayUnwrittenAreReported(t *testing.T) {
 		s.transactions = true
 		h := startEmitting(t, s, emitOffset)
 		h.produce(0, 10, 10)
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		assert.Empty(t, h.troubles())
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 		require.Len(t, h.troubles(), 1)
 		c, _ := h.troubles()[0].Condition()
 		assert.Equal(t, extension.CauseOutput, c.Cause)
@@ -202,9 +202,9 @@ func TestAFullCheckpointDoesNotHideAHungCall(t *testing.T) {
 			return emitOffset(h, ctx, m)
 		})
 		h.produce(0, 2, 2)
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		h.settle(output.Again, output.ErrNoRoom, h.expect(1)...)
-		pass(5 * time.Second)
+		synctest.Sleep(5 * time.Second)
 		assert.Empty(t, h.troubles())
 	})
 }
@@ -220,9 +220,9 @@ func TestReportOfARetryMentionsRecentDeadLettersWithTheSameError(t *testing.T) {
 				return fmt.Errorf("order %d of %s: %s", m.Offset, m.Key, last)
 			})
 			h.produceKeys(0, slices.Repeat([]string{"alice", "carol"}, 10)...)
-			pass(10 * time.Minute)
+			synctest.Sleep(10 * time.Minute)
 			h.produceKeys(0, "dave")
-			pass(10 * time.Minute)
+			synctest.Sleep(10 * time.Minute)
 			trouble := h.troubles()[0]
 			c, _ := trouble.Condition()
 			assert.Equal(t, want, c.Letters)

@@ -26,7 +26,7 @@ func TestEachKindOfHandlerErrorIsLoggedOnceUpToALimit(t *testing.T) {
 			return context.DeadlineExceeded
 		}})
 		h.add(201)
-		settle(5 * time.Second)
+		synctest.Sleep(5 * time.Second)
 		log := strings.Join(h.logged(), "\n")
 		assert.Equal(t, 1, strings.Count(log, "declined"))
 		assert.Equal(t, 1, strings.Count(log, "disk full"))
@@ -38,13 +38,13 @@ func TestEachKindOfHandlerErrorIsLoggedOnceUpToALimit(t *testing.T) {
 func TestWaitingMessagesReleaseTheMemoryOfTheirRecordBatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startHost(t, Config[message]{
-			Options: Options{Order: OrderByPartition},
+			Order:   OrderByPartition,
 			Handler: func(context.Context, *message) error { return errDeclined },
 		})
 		h.add(1000)
-		settle(0)
+		synctest.Sleep(0)
 		pinned := h.partition.Buffer.Status().Kept
-		settle(2 * reviewEvery)
+		synctest.Sleep(2 * reviewEvery)
 		copied := h.partition.Buffer.Status().Kept
 		assert.Less(t, copied, pinned-1000*messageBytes[message]())
 		assert.Greater(t, copied, 1000*taskBytes[message]())

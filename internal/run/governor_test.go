@@ -87,12 +87,12 @@ func TestLimitKeepsAsManyRunnableHandlersAsFitInAQuarterOfTheTolerance(t *testin
 
 func TestBlockedHandlersReachFullConcurrency(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := startHost(t, Config[message]{Options: Options{Concurrency: 5000}, Handler: func(context.Context, *message) error {
+		h := startHost(t, Config[message]{Concurrency: 5000, Handler: func(context.Context, *message) error {
 			<-t.Context().Done()
 			return nil
 		}})
 		h.add(6000)
-		settle(200 * time.Millisecond)
+		synctest.Sleep(200 * time.Millisecond)
 		assert.Equal(t, 5000, h.runner.InFlight(&h.partition).Calls)
 		h.runner.lockAndStopSeries()
 		defer h.runner.unlock()
@@ -105,7 +105,7 @@ func TestComputingHandlersDoNotFillTheRunQueue(t *testing.T) {
 	var running, peak atomic.Int64
 	var finished atomic.Bool
 	defer finished.Store(true)
-	h := startHost(t, Config[message]{Options: Options{Concurrency: 1000}, Handler: func(context.Context, *message) error {
+	h := startHost(t, Config[message]{Concurrency: 1000, Handler: func(context.Context, *message) error {
 		peak.Store(max(peak.Load(), running.Add(1)))
 		defer running.Add(-1)
 		for !finished.Load() {

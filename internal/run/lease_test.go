@@ -15,12 +15,6 @@ import (
 	"github.com/kafka-marshal/marshal/internal/sentinel"
 )
 
-// settle lets virtual time pass, and waits until all goroutines are blocked.
-func settle(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
-}
-
 func TestNoHandlerStartsWithoutALease(t *testing.T) {
 	// The first calls take their messages from the queue. After many quick calls, one goroutine runs
 	// the messages in a series that bypasses the queue; see series.go.
@@ -35,10 +29,10 @@ func TestNoHandlerStartsWithoutALease(t *testing.T) {
 					return nil
 				}})
 				h.add(4000)
-				settle(time.Minute)
+				synctest.Sleep(time.Minute)
 				assert.Equal(t, last+1, h.position())
 				h.expireIn(time.Hour)
-				settle(0)
+				synctest.Sleep(0)
 				assert.EqualValues(t, 4000, h.position())
 			})
 		})
@@ -56,10 +50,10 @@ func TestNoDeadLetterCallbackStartsWithoutALease(t *testing.T) {
 			OnDeadLetter: func(context.Context, *message, error) error { return nil },
 		})
 		h.add(1)
-		settle(time.Minute)
+		synctest.Sleep(time.Minute)
 		assert.Zero(t, h.runner.Stats().DeadLettered)
 		h.expireIn(time.Hour)
-		settle(0)
+		synctest.Sleep(0)
 		assert.EqualValues(t, 1, h.runner.Stats().DeadLettered)
 	})
 }
@@ -67,8 +61,8 @@ func TestNoDeadLetterCallbackStartsWithoutALease(t *testing.T) {
 func TestNoDeadLetterIsWrittenWithoutALease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t, Config[message]{
-			Options: Options{DeadLetterTopic: "dlq"},
-			Handler: func(context.Context, *message) error { return Permanent(errDeclined) },
+			DeadLetterTopic: "dlq",
+			Handler:         func(context.Context, *message) error { return Permanent(errDeclined) },
 		})
 		r := h.runner // Run is not called, so nothing takes the dead letters
 		defer r.close()
@@ -78,7 +72,7 @@ func TestNoDeadLetterIsWrittenWithoutALease(t *testing.T) {
 		r.lockAndStopSeries()
 		r.attachReady()
 		r.unlock()
-		settle(0)
+		synctest.Sleep(0)
 		require.Equal(t, 1, r.InFlight(&h.partition).InTransit)
 
 		h.expireIn(0)
@@ -94,7 +88,7 @@ func TestLeaseExpiryCancelsCallsOnlyWithCancelOnLeaseExpiry(t *testing.T) {
 			var cause atomic.Value
 			var calls atomic.Int64
 			h := startHost(t, Config[message]{
-				Options: Options{CancelOnLeaseExpiry: cancels, MaxAttempts: 1},
+				CancelOnLeaseExpiry: cancels, MaxAttempts: 1,
 				Handler: func(ctx context.Context, m *message) error {
 					assert.Equal(t, 1, Attempt(ctx))
 					assert.Equal(t, "payload", string(m.Value))
@@ -112,21 +106,21 @@ func TestLeaseExpiryCancelsCallsOnlyWithCancelOnLeaseExpiry(t *testing.T) {
 			})
 			h.expireIn(5 * time.Second)
 			h.add(1)
-			settle(4 * time.Second)
+			synctest.Sleep(4 * time.Second)
 			h.expireIn(5500 * time.Millisecond) // a renewal
-			settle(5499 * time.Millisecond)
+			synctest.Sleep(5499 * time.Millisecond)
 			assert.Nil(t, cause.Load())
-			settle(time.Millisecond)
+			synctest.Sleep(time.Millisecond)
 			if err, _ := cause.Load().(error); cancels {
 				assert.ErrorIs(t, err, sentinel.ErrSuspended)
 			} else {
 				assert.NoError(t, err)
 			}
 
-			settle(2 * time.Minute)
+			synctest.Sleep(2 * time.Minute)
 			assert.EqualValues(t, 1, calls.Load())
 			h.expireIn(time.Hour)
-			settle(0)
+			synctest.Sleep(0)
 			assert.EqualValues(t, 1, h.position())
 			assert.Equal(t, calls.Load()-1, h.runner.Stats().Retried)
 			assert.Empty(t, h.logged())

@@ -13,7 +13,7 @@ import (
 )
 
 func withConcurrency(calls, partitions int) emitSetup {
-	return emitSetup{batchSetup: batchSetup{partitions: partitions, Config: Config[message]{Options: Options{Concurrency: calls}}}}
+	return emitSetup{partitions: partitions, Concurrency: calls}
 }
 
 func TestCrowdThatWaitsForTheLockStartsNothingAfterLeaseExpiryPauseLostClaimOrShutdown(t *testing.T) {
@@ -29,7 +29,7 @@ func TestCrowdThatWaitsForTheLockStartsNothingAfterLeaseExpiryPauseLostClaimOrSh
 					return nil
 				})
 				h.produce(0, 3*concurrency, 3*concurrency)
-				pass(time.Second)
+				synctest.Sleep(time.Second)
 				require.EqualValues(t, concurrency, calls.Load())
 
 				h.runner.lockAndStopSeries()
@@ -38,7 +38,7 @@ func TestCrowdThatWaitsForTheLockStartsNothingAfterLeaseExpiryPauseLostClaimOrSh
 				change(h)
 				h.runner.unlock()
 
-				pass(time.Second)
+				synctest.Sleep(time.Second)
 				assert.EqualValues(t, concurrency, calls.Load())
 				assert.EqualValues(t, concurrency, h.runner.Stats().Handled, "each waiting worker must get the lock")
 			})
@@ -61,7 +61,7 @@ func TestCrowdsThatFormAndDissolveHandleEachKeyInOrder(t *testing.T) {
 			for id := range partitions {
 				h.produce(id, each, keys)
 			}
-			pass(5 * time.Second)
+			synctest.Sleep(5 * time.Second)
 			h.requireFinished()
 		}
 	})

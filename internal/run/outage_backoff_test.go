@@ -75,9 +75,9 @@ func (s trickle) run(t *testing.T, lasts time.Duration) (o trickleResult) {
 		for time.Sleep(time.Millisecond); time.Since(began) < s.until; time.Sleep(s.every) {
 			add()
 		}
-		settle(lasts - time.Since(began))
+		synctest.Sleep(lasts - time.Since(began))
 		h.expireIn(0) // lets the running calls end
-		settle(time.Minute)
+		synctest.Sleep(time.Minute)
 	})
 	return o
 }
@@ -85,7 +85,7 @@ func (s trickle) run(t *testing.T, lasts time.Duration) (o trickleResult) {
 // start starts the worker, and returns a function that adds a message.
 func (s trickle) start(t *testing.T, config Config[message], handle func(context.Context, []*message) error) (*fakeHost, func()) {
 	if s.batches {
-		h := startBatches(t, batchSetup{Config: config, BatchConfig: limits{Wait: 100 * time.Millisecond}, quiet: true}, handle)
+		h := startBatches(t, batchSetup{Config: config, Wait: 100 * time.Millisecond, quiet: true}, handle)
 		return h.fakeHost, func() { h.produce(0, 1, math.MaxInt) }
 	}
 	config.Handler = func(ctx context.Context, m *message) error { return handle(ctx, []*message{m}) }

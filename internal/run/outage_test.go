@@ -42,7 +42,7 @@ func (s scenario) run(t *testing.T) (o outageResult) {
 		firstCalls := map[int64]time.Duration{}
 		began, recovered := time.Now(), 0
 		config := Config[message]{
-			Options: Options{Concurrency: 64, MaxAttempts: 5, MaxOutage: 300 * time.Second, RetryBackoffMin: 100 * time.Millisecond, RetryBackoffMax: 30 * time.Second},
+			Concurrency: 64, MaxAttempts: 5, MaxOutage: 300 * time.Second, RetryBackoffMin: 100 * time.Millisecond, RetryBackoffMax: 30 * time.Second,
 			Handler: func(_ context.Context, m *message) error {
 				started := time.Since(began)
 				err := s.result(m.Offset, started)
@@ -92,11 +92,11 @@ func (s scenario) run(t *testing.T) (o outageResult) {
 			add(s.each)
 		}
 		for !s.forever && h.position() < int64(len(arrivals)) && time.Since(began) < time.Hour {
-			settle(time.Second)
+			synctest.Sleep(time.Second)
 		}
 		assert.True(t, s.forever || h.position() == int64(len(arrivals)), "messages are left")
 		h.expireIn(0) // lets the running calls end
-		settle(time.Minute)
+		synctest.Sleep(time.Minute)
 	})
 	t.Logf("%+v", o)
 	return o

@@ -47,11 +47,11 @@ func TestRefusedOutputIsNotRetriedDuringADrain(t *testing.T) {
 		h := startEmitting(t, s, emitOffset)
 		h.produceKeys(0, "a")
 		h.settle(output.Refused, kafka.ErrTooLarge, h.expect(0)...)
-		pass(time.Minute) // the retry is due, but the test, which acts as the writer of outputs, has not taken it
+		synctest.Sleep(time.Minute) // the retry is due, but the test, which acts as the writer of outputs, has not taken it
 		h.drain(0)
 		h.expect()
 		h.claims[0].reopen()
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		h.finish(h.expect(0)...)
 		h.requireFinished()
 	})
@@ -66,7 +66,7 @@ func TestCancelledBatchCommitsNoLaterMessageOfAKeyWithUnwrittenOutputs(t *testin
 			return emitOffset(h, ctx, m)
 		})
 		h.produceKeys(0, "a", "a", "b")
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		h.runner.cancel(errDeclined) // as when a shutdown's drain times out, while the claim still exists
 		synctest.Wait()
 		assert.False(t, h.finished(0))

@@ -100,16 +100,10 @@ func emitOffset(h *emitHost, _ context.Context, m *message) error {
 	return h.emit(m, "out", strconv.FormatInt(m.Offset, 10))
 }
 
-// pass advances virtual time by d, and waits until the runner has done all that it can.
-func pass(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
-}
-
 // take returns the entries whose outputs wait to be written, sorted by offset. Like the real writer of
 // outputs, it checks the queue only if the runner has woken it.
 func (h *emitHost) take() []*output.Entry {
-	if pass(10 * time.Millisecond); !h.woken.Swap(false) {
+	if synctest.Sleep(10 * time.Millisecond); !h.woken.Swap(false) {
 		return nil
 	}
 	entries := (*h.outbox.Load()).Unpack((*h.outbox.Load()).Take(1<<30, nil))
@@ -200,7 +194,7 @@ func TestAFailedAttemptDropsItsOutputs(t *testing.T) {
 					return nil
 				})
 				h.produceKeys(0, "a", "a", "a", "a")
-				pass(time.Minute)
+				synctest.Sleep(time.Minute)
 				entries := h.expect(0, 1, 2)
 				for i, value := range values(entries) {
 					assert.Equal(t, fmt.Sprint(entries[i].Offset, "/", calls[entries[i].Offset].Load()), value)
@@ -261,10 +255,10 @@ func TestARefusedOutputHoldsBackOnlyItsKeyUntilItIsAcceptedOrSkipped(t *testing.
 			assert.Contains(t, h.logged()[0], "t/0: offset 0 is not finished: an output is too large")
 
 			h.claims[0].gateClosed.Store(true)
-			pass(time.Minute)
+			synctest.Sleep(time.Minute)
 			h.expect() // no retry while the partition's delivery is stopped, because a drain would not wait for its result
 			h.claims[0].reopen()
-			pass(time.Second)
+			synctest.Sleep(time.Second)
 			if retried := h.expect(0); skip {
 				h.settle(output.Refused, kafka.ErrTooLarge, retried...)
 				h.skip(0, 0)
@@ -291,7 +285,7 @@ func TestFailedOutputWriteIsRetriedAndReportedIfItLasts(t *testing.T) {
 			assert.Equal(t, round == 2, len(h.troubles()) > 0)
 			assert.Equal(t, 1, h.inTransit())
 			h.expect()
-			pass(time.Second)
+			synctest.Sleep(time.Second)
 		}
 		c, _ := h.troubles()[0].Condition()
 		assert.Equal(t, extension.ConditionRetrying, c.Kind)
@@ -309,7 +303,7 @@ func TestOutputToTheCoordinationTopicIsNeverWritten(t *testing.T) {
 		})
 		h.produceKeys(0, "a", "a", "a")
 		h.finish(h.expect(0)...)
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 		h.expect()
 		assert.EqualValues(t, 1, h.troubles()[0].Offset)
 		assert.ErrorContains(t, h.troubles()[0].Err(), "coordination topic")
@@ -341,17 +335,17 @@ func TestNoOutputIsWrittenWithoutALeaseOrAfterItsClaimEnds(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s emitSetup) {
 		h := startEmitting(t, s, emitOffset)
 		h.produceKeys(0, "a")
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		h.expireIn(0)
 		h.expect()
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 		h.expect()
 		h.expireIn(time.Hour)
-		pass(recheckLease)
+		synctest.Sleep(recheckLease)
 		taken := h.expect(0)[0]
 
 		h.produceKeys(0, "a", "b")
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		position, _ := h.lose(0)
 		assert.Zero(t, position)
 		assert.True(t, taken.Dropped())
@@ -367,13 +361,13 @@ func TestAShutdownWaitsForOutputsAndTheirRetries(t *testing.T) {
 		s.KeepPartitions = true
 		h := startEmitting(t, s, emitOffset)
 		h.produceKeys(0, "a")
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		h.stop()
 		e := h.expect(0)[0]
 		assert.True(t, h.urgent.Load())
 		e.RetryIn = time.Second
 		h.settle(output.Again, kafka.ErrNotLeader, e)
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		require.NoError(t, h.runner.ctx.Err())
 		h.finish(h.expect(0)...)
 		assert.Error(t, h.runner.ctx.Err(), "the shutdown must end as soon as the outputs are written")
@@ -440,7 +434,7 @@ func TestTransactionIsExpeditedIfMaxInFlightIsReachedBeforeACallReturns(t *testi
 			return nil
 		})
 		h.produceKeys(0, "a", "a", "a", "a")
-		pass(10 * time.Millisecond)
+		synctest.Sleep(10 * time.Millisecond)
 		close(release)
 		entries := h.expect(0, 1, 2)
 		assert.True(t, h.urgent.Swap(false))
@@ -464,7 +458,7 @@ func TestTransactionIsExpeditedAtMaxInFlightDespiteOtherPartitionsOutputs(t *tes
 			return nil
 		})
 		h.produceKeys(1, "x")
-		pass(10 * time.Millisecond)
+		synctest.Sleep(10 * time.Millisecond)
 		h.produceKeys(0, "a", "a", "a", "a")
 		h.finish(h.expect(0)...) // the entry of partition 1
 		h.urgent.Store(false)
@@ -485,7 +479,7 @@ func TestWritingBundledOutputsCommitsAllTheirMessages(t *testing.T) {
 		h := startEmitting(t, s, emitOffset)
 		h.produce(0, 400, 7)
 		for range 2 {
-			pass(time.Second)
+			synctest.Sleep(time.Second)
 			entries := (*h.outbox.Load()).Take(1<<30, nil)
 			assert.Less(t, len(entries), 20)
 			assert.Len(t, values(entries), 200)
@@ -504,7 +498,7 @@ func TestBundledOutputsStayWithinASmallShareOfMaxBufferedBytes(t *testing.T) {
 		s.transactions, s.maxBuffered = true, limit
 		h := startEmitting(t, s, emitOffset)
 		h.produce(0, messages, messages)
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		assert.Less(t, int(h.claims[0].Buffer.Status().Kept), limit)
 		assert.Len(t, h.take(), messages)
 	})
@@ -626,7 +620,7 @@ func TestOutputsStayInOrderUnderRandomFailures(t *testing.T) {
 				}
 				assert.EqualValues(t, each, sum)
 			}
-			pass(time.Second)
+			synctest.Sleep(time.Second)
 			h.requireFinished()
 		})
 	}

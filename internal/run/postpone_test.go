@@ -47,7 +47,7 @@ func TestPostponeDelaysOnlyItsKeyAndIsNoFailure(t *testing.T) {
 			}})
 			h.keys = 2
 			h.add(4)
-			pass(time.Hour - 1)
+			synctest.Sleep(time.Hour - 1)
 			h.requireNoFailure()
 			stats := h.runner.Stats()
 			assert.Equal(t, []int64{passing, 1, passing + 1}, []int64{stats.Handled, stats.Postponed, stats.HandlerTime.Count})
@@ -56,7 +56,7 @@ func TestPostponeDelaysOnlyItsKeyAndIsNoFailure(t *testing.T) {
 			require.Len(t, h.findings(), 1)
 			assert.Equal(t, extension.CauseDelayed, h.findings()[0].Cause)
 
-			pass(1)
+			synctest.Sleep(1)
 			h.requireNoFailure()
 			assert.EqualValues(t, 4, h.position())
 			assert.EqualValues(t, 4, h.runner.Cost(&h.partition).Messages)
@@ -70,7 +70,7 @@ func TestPostponeWaitsASecondForATinyOrNegativeDelayAndAcceptsAHugeOne(t *testin
 		inBothModes(t, func(t *testing.T, s emitSetup) {
 			h := startEmitting(t, s, func(*emitHost, context.Context, *message) error { return Postpone(delay) })
 			h.produce(0, 1, 1)
-			pass(10 * time.Second)
+			synctest.Sleep(10 * time.Second)
 			if delay == math.MaxInt64 {
 				assert.Contains(t, h.findings()[0].Reason, "more than a day")
 				assert.EqualValues(t, 1, h.runner.Stats().Postponed)
@@ -111,9 +111,9 @@ func TestPostponedMessageKeepsItsAttemptCountButIsNotReportedAsFailing(t *testin
 			return errDeclined
 		})
 		h.produce(0, 1, 1)
-		pass(time.Hour)
+		synctest.Sleep(time.Hour)
 		assert.Empty(t, h.troubles())
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 		assert.Equal(t, []int{1, 2, 2, 3}, attempts)
 		assert.Len(t, h.dead(), 1)
 		assert.EqualValues(t, 2, h.runner.Stats().Retried)
@@ -131,7 +131,7 @@ func TestPostponeIsNoProofThatADependencyWorks(t *testing.T) {
 			return Postpone(time.Second)
 		})
 		h.produce(0, 20, 20)
-		pass(2 * time.Minute)
+		synctest.Sleep(2 * time.Minute)
 		assert.Empty(t, h.dead())
 		assert.Equal(t, 1, h.troubles()[0].Failing)
 	})
@@ -150,9 +150,9 @@ func TestTimeSpentPostponedIsNoPartOfAnOutage(t *testing.T) {
 			return Postpone(time.Until(due) + time.Second)
 		})
 		h.produce(0, 3, 3)
-		pass(10*time.Minute + 50*time.Second)
+		synctest.Sleep(10*time.Minute + 50*time.Second)
 		assert.Empty(t, h.dead())
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 		assert.Len(t, h.dead(), 3)
 	})
 }
@@ -160,7 +160,7 @@ func TestTimeSpentPostponedIsNoPartOfAnOutage(t *testing.T) {
 func TestPostponeDoesNotLiftTheCallLimitAfterUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var running atomic.Int64
-		h := startHost(t, Config[message]{Options: Options{Concurrency: 8}, Handler: func(_ context.Context, m *message) error {
+		h := startHost(t, Config[message]{Concurrency: 8, Handler: func(_ context.Context, m *message) error {
 			if m.Offset > 0 && m.Offset < 50 {
 				return Postpone(time.Hour)
 			}
@@ -170,9 +170,9 @@ func TestPostponeDoesNotLiftTheCallLimitAfterUnavailable(t *testing.T) {
 			return Delay(errDeclined, time.Second, true)
 		}})
 		h.add(1)
-		pass(500 * time.Millisecond)
+		synctest.Sleep(500 * time.Millisecond)
 		h.add(99)
-		pass(10 * time.Second)
+		synctest.Sleep(10 * time.Second)
 		assert.EqualValues(t, 49, h.runner.Stats().Postponed)
 	})
 }
@@ -183,9 +183,9 @@ func TestLongPostponeStopsAtMaxInFlightAndLeavesTheWorkerIdle(t *testing.T) {
 		due := time.Now().Add(time.Hour)
 		h := startEmitting(t, s, func(*emitHost, context.Context, *message) error { return postponeUntil(due) })
 		h.produce(0, 5000, 5000)
-		pass(5 * time.Second)
+		synctest.Sleep(5 * time.Second)
 		calls := h.runner.Stats().HandlerTime.Count
-		pass(50 * time.Minute)
+		synctest.Sleep(50 * time.Minute)
 		assert.Equal(t, calls, h.runner.Stats().HandlerTime.Count)
 		assert.Equal(t, 500, h.claims[0].Buffer.Status().Taken)
 		h.runner.lockAndStopSeries()
@@ -196,7 +196,7 @@ func TestLongPostponeStopsAtMaxInFlightAndLeavesTheWorkerIdle(t *testing.T) {
 		h.drain(0)
 		assert.Zero(t, time.Since(began))
 		h.restart(0)
-		pass(10 * time.Minute)
+		synctest.Sleep(10 * time.Minute)
 		h.requireNoFailure()
 		h.requireFinished()
 	})
@@ -208,9 +208,9 @@ func TestAPostponedBatchStaysTogether(t *testing.T) {
 		h := startBatches(t, batchSetup{partitions: 2}, func(context.Context, []*message) error { return postponeUntil(due) })
 		h.produce(0, 10, 3)
 		h.produce(1, 10, 3)
-		pass(time.Until(due) - 1)
+		synctest.Sleep(time.Until(due) - 1)
 		assert.Len(t, h.findings(), 2)
-		pass(1)
+		synctest.Sleep(1)
 		assert.Equal(t, []int{20, 20}, h.sizes())
 		h.requireNoFailure()
 		h.requireFinished()
@@ -232,7 +232,7 @@ func TestMessagesThatArePostponedSinglyShareBatches(t *testing.T) {
 				return early
 			})
 			h.produce(0, 500, keys)
-			pass(time.Minute + 6*time.Second)
+			synctest.Sleep(time.Minute + 6*time.Second)
 			calls := h.called()[1:]
 			assert.LessOrEqual(t, len(calls), 6, "%d keys", keys)
 			for _, call := range calls {
@@ -256,7 +256,7 @@ func TestLaterMessagesOfAPostponedKeyAreRedeliveredAfterIt(t *testing.T) {
 			return nil
 		})
 		h.produceKeys(0, "a", "b", "a")
-		pass(2 * time.Minute)
+		synctest.Sleep(2 * time.Minute)
 		assert.Equal(t, []string{"[0 1 2]", "[0]", "[2]"}, h.offsets())
 		h.requireNoFailure()
 		h.requireFinished()
@@ -272,10 +272,10 @@ func TestAPostponedCallEmitsNothing(t *testing.T) {
 				return errors.Join(emitOffset(h, ctx, m), postponeUntil(due))
 			})
 			h.produce(0, 2, 1)
-			pass(50 * time.Second)
+			synctest.Sleep(50 * time.Second)
 			assert.Empty(t, h.take())
 			h.requireNoFailure()
-			pass(11 * time.Second)
+			synctest.Sleep(11 * time.Second)
 			assert.Equal(t, []string{"0", "1"}, values(h.take()))
 		})
 	}
@@ -292,11 +292,11 @@ func TestSkippingAPostponedMessageFreesItsKey(t *testing.T) {
 			return nil
 		})
 		h.produce(0, 8, 1)
-		pass(time.Minute)
+		synctest.Sleep(time.Minute)
 		h.skip(0, 0)
-		pass(postponementGap + time.Second)
+		synctest.Sleep(postponementGap + time.Second)
 		assert.Empty(t, h.findings())
-		pass(5 * time.Second)
+		synctest.Sleep(5 * time.Second)
 		h.requireFinished()
 	})
 }
@@ -312,7 +312,7 @@ func TestOnDeadLetterMayPostpone(t *testing.T) {
 		}
 		h := startEmitting(t, s, func(*emitHost, context.Context, *message) error { return Permanent(errDeclined) })
 		h.produce(0, 1, 1)
-		pass(2 * time.Minute)
+		synctest.Sleep(2 * time.Minute)
 		assert.EqualValues(t, 2, letters.Load())
 		assert.Len(t, h.logged(), 1)
 		h.requireFinished()
@@ -323,7 +323,7 @@ func TestOnDeadLetterMayPostpone(t *testing.T) {
 func TestSteadyPostponementIsReportedWithoutAGap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		h := startHost(t, Config[message]{Options: Options{Concurrency: 4}, Handler: func(_ context.Context, m *message) error {
+		h := startHost(t, Config[message]{Concurrency: 4, Handler: func(_ context.Context, m *message) error {
 			err := postponeUntil(began.Add(time.Duration(m.Offset) * 100 * time.Millisecond))
 			if err == nil {
 				time.Sleep(90 * time.Millisecond)
@@ -332,11 +332,11 @@ func TestSteadyPostponementIsReportedWithoutAGap(t *testing.T) {
 		}})
 		h.keys = 1
 		h.add(1000)
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		assert.Empty(t, h.findings())
-		pass(2 * time.Second)
+		synctest.Sleep(2 * time.Second)
 		for range 200 {
-			pass(130 * time.Millisecond)
+			synctest.Sleep(130 * time.Millisecond)
 			require.Len(t, h.findings(), 1, "expected no hot key, because the handler keeps up")
 			require.Equal(t, extension.CauseDelayed, h.findings()[0].Cause)
 		}
@@ -348,7 +348,7 @@ func TestOnlyAShortPostponeProlongsTheCrashSuspectSearch(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			h := startHost(t, Config[message]{Handler: func(context.Context, *message) error { return Postpone(delay) }})
 			h.add(1)
-			pass(time.Second)
+			synctest.Sleep(time.Second)
 			h.runner.lockAndStopSeries()
 			defer h.runner.unlock()
 			assert.Equal(t, want, (*isolatedWorker[message])(h.runner).Retrying(h.partition.claim(), 0))
@@ -358,7 +358,7 @@ func TestOnlyAShortPostponeProlongsTheCrashSuspectSearch(t *testing.T) {
 
 func TestPostponedMessagesAreNotReportedAsRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := startHost(t, Config[message]{Options: Options{RateLimit: 200}, Handler: func(_ context.Context, m *message) error {
+		h := startHost(t, Config[message]{RateLimit: 200, Handler: func(_ context.Context, m *message) error {
 			if m.Offset == 0 {
 				return Postpone(time.Hour)
 			}
@@ -366,11 +366,11 @@ func TestPostponedMessagesAreNotReportedAsRateLimited(t *testing.T) {
 		}})
 		for range 20 { // bursts that briefly reach the limit
 			h.add(50)
-			pass(time.Second)
+			synctest.Sleep(time.Second)
 			require.Len(t, h.findings(), 1)
 		}
 		h.add(1000)
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		assert.Len(t, h.findings(), 2, "other messages now do wait for the rate limit")
 	})
 }

@@ -58,8 +58,7 @@ func replayOf(id uint64, from, n int64) *extension.ReplayRequest {
 // replay passes the requests to the runner, waits, and returns the outcomes so far.
 func (h *fakeHost) replay(wait time.Duration, requests ...*extension.ReplayRequest) (outcomes []extension.ReplayOutcome) {
 	h.runner.Replay(&h.partition, requests)
-	time.Sleep(wait)
-	synctest.Wait()
+	synctest.Sleep(wait)
 	for _, result := range h.runner.Replay(&h.partition, requests) {
 		outcomes = append(outcomes, result.Outcome)
 	}
@@ -74,7 +73,7 @@ func TestReplayTakesTurnsWithNewMessagesOfTheSameKeys(t *testing.T) {
 				var running [keys]atomic.Int32
 				var last [keys]int64
 				var replayed, live atomic.Int64
-				h := startReplayHost(t, Config[message]{Options: Options{Concurrency: 8}, Key: key, Handler: func(ctx context.Context, m *message) error {
+				h := startReplayHost(t, Config[message]{Concurrency: 8, Key: key, Handler: func(ctx context.Context, m *message) error {
 					assert.EqualValues(t, 1, running[m.Offset%keys].Add(1))
 					defer running[m.Offset%keys].Add(-1)
 					if assert.Equal(t, m.Offset < n, IsReplay(ctx)); IsReplay(ctx) {
@@ -105,7 +104,7 @@ func TestReplayReportsTheOutcomeOfEachMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls atomic.Int64
 		h := startReplayHost(t, Config[message]{
-			Options: Options{MaxAttempts: 2},
+			MaxAttempts: 2,
 			Handler: func(_ context.Context, m *message) error {
 				if calls.Add(1); m.Offset == 1 {
 					return errDeclined
@@ -145,7 +144,7 @@ func TestReplayObeysTheRateLimitAndTheLease(t *testing.T) {
 func TestReplayedCrashSuspectsRunAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := groupWithSuspects()
-		h := g.start(t, Config[message]{Options: Options{MaxCrashes: 2}, Handler: func(_ context.Context, m *message) error {
+		h := g.start(t, Config[message]{MaxCrashes: 2, Handler: func(_ context.Context, m *message) error {
 			report, _ := g.status()
 			assert.Equal(t, 20 <= m.Offset && m.Offset < 30, report.Alone && report.Offset == m.Offset, "offset %d", m.Offset)
 			time.Sleep(time.Millisecond)

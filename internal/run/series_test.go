@@ -65,7 +65,7 @@ func TestQuickHandlerStopsOnLeaseExpiryPauseLostClaimOrShutdown(t *testing.T) {
 					})
 					h.warmUp(0)
 					h.produce(0, 500, 10)
-					pass(time.Second)
+					synctest.Sleep(time.Second)
 					assert.Equal(t, last+1, calls.Load())
 					assert.Equal(t, last+1, h.runner.Stats().Handled)
 				})
@@ -84,7 +84,7 @@ func TestQuickHandlerObeysANewRateLimit(t *testing.T) {
 		})
 		h.warmUp(0)
 		h.produce(0, 500, 10)
-		pass(10 * time.Second)
+		synctest.Sleep(10 * time.Second)
 		assert.InDelta(t, 61, h.runner.Stats().Handled, 1)
 	})
 }
@@ -93,7 +93,7 @@ func TestUnavailableStopsTheQuickHandlerCallsOfOtherPartitions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var calls atomic.Int64
 		down := make(chan struct{})
-		h := startEmitting(t, emitSetup{batchSetup: batchSetup{partitions: 2}}, func(h *emitHost, _ context.Context, m *message) error {
+		h := startEmitting(t, emitSetup{partitions: 2}, func(h *emitHost, _ context.Context, m *message) error {
 			if m.Partition == 1 {
 				<-down
 				return Delay(errDeclined, time.Hour, true)
@@ -106,10 +106,10 @@ func TestUnavailableStopsTheQuickHandlerCallsOfOtherPartitions(t *testing.T) {
 			return nil
 		})
 		h.produce(1, 1, 1)
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		h.warmUp(0)
 		h.produce(0, 500, 10)
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		assert.EqualValues(t, 50, calls.Load())
 	})
 }
@@ -126,13 +126,13 @@ func TestBlockedCallOfAQuickHandlerHoldsBackOnlyItsKey(t *testing.T) {
 		})
 		h.warmUp(0)
 		h.produce(0, 500, 10)
-		pass(2 * leadTimeout)
+		synctest.Sleep(2 * leadTimeout)
 		for offset := range int64(500) {
 			require.Equal(t, offset < 305 || offset%10 != 5, h.finished(offset), "offset %d", offset)
 		}
 		assert.EqualValues(t, 305, h.runner.InFlight(&h.claims[0].Partition).Oldest)
 		h.skip(0, 305)
-		pass(time.Second)
+		synctest.Sleep(time.Second)
 		h.requireFinished()
 	})
 }
@@ -160,12 +160,12 @@ func TestShortCallsGetOneGoroutinePerCPU(t *testing.T) {
 				for id := range c.partitions {
 					h.produce(id, messages/c.partitions, 100)
 				}
-				pass(0)
+				synctest.Sleep(0)
 				h.expireIn(time.Hour)
-				pass(2*leadTimeout + 5*took/2)
+				synctest.Sleep(2*leadTimeout + 5*took/2)
 				assert.EqualValues(t, 4, running.Load())
 				assert.Equal(t, c.series, h.series())
-				pass(time.Second)
+				synctest.Sleep(time.Second)
 				h.requireFinished()
 				stats := h.runner.Stats()
 				assert.Equal(t, Durations{Count: messages, Sum: messages * took, Min: took, Max: took}, stats.HandlerTime)
@@ -199,7 +199,7 @@ func TestRareShortWaitsInAQuickHandlerDoNotHoldUpAPartition(t *testing.T) {
 			})
 			h.produce(0, messages, 10_007)
 			allWaits := time.Duration(messages/c.each) * c.wait
-			pass(allWaits / 4)
+			synctest.Sleep(allWaits / 4)
 			assert.EqualValues(t, messages, h.runner.Stats().Handled, "%v in one call of %d", c.wait, c.each)
 		})
 	}
@@ -212,12 +212,12 @@ func (slowHost) Touch() { time.Sleep(5 * time.Microsecond) }
 
 func TestHandlerTimeExcludesTheOverheadOfRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := startEmitting(t, emitSetup{batchSetup: batchSetup{Config: Config[message]{Options: Options{Concurrency: 1}}}},
+		h := startEmitting(t, emitSetup{Concurrency: 1},
 			func(*emitHost, context.Context, *message) error { return nil })
-		pass(0)
+		synctest.Sleep(0)
 		h.runner.host = slowHost{h.runner.host}
 		h.produce(0, 100, 10)
-		pass(time.Second / 2)
+		synctest.Sleep(time.Second / 2)
 		assert.Equal(t, Durations{Count: 100}, h.runner.Stats().HandlerTime)
 	})
 }
@@ -227,7 +227,7 @@ func TestPartitionsTakeTurnsWithAQuickHandler(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var last int32
 			var turn, longest int
-			h := startEmitting(t, emitSetup{batchSetup: batchSetup{partitions: 2}}, func(h *emitHost, _ context.Context, m *message) error {
+			h := startEmitting(t, emitSetup{partitions: 2}, func(h *emitHost, _ context.Context, m *message) error {
 				if m.Partition != last {
 					last, turn = m.Partition, 0
 				}
@@ -243,9 +243,9 @@ func TestPartitionsTakeTurnsWithAQuickHandler(t *testing.T) {
 			h.expireIn(0)
 			h.produce(0, 3000, 10)
 			h.produce(1, 3000, 10)
-			pass(0)
+			synctest.Sleep(0)
 			h.expireIn(time.Hour)
-			pass(time.Second)
+			synctest.Sleep(time.Second)
 			h.requireFinished()
 			assert.LessOrEqual(t, longest, seriesCalls+chunkSize[message]())
 		})
@@ -257,11 +257,11 @@ func TestQuickHandlerStopsWhenOutputsReachTheMemoryLimit(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			const limit = 256 << 10
 			value := string(make([]byte, size))
-			h := startEmitting(t, emitSetup{transactions: true, batchSetup: batchSetup{maxBuffered: limit}},
+			h := startEmitting(t, emitSetup{transactions: true, maxBuffered: limit},
 				func(h *emitHost, _ context.Context, m *message) error { return h.emit(m, "out", value) })
 			h.warmUp(0)
 			h.produce(0, 1000, 10)
-			pass(time.Second)
+			synctest.Sleep(time.Second)
 			assert.Positive(t, h.inTransit())
 			assert.LessOrEqual(t, h.claims[0].Buffer.Status().Kept, limit+size)
 		})
@@ -280,7 +280,7 @@ func runRandomSeries(t *testing.T, seed uint64) {
 	const messages = 2048
 	random := rand.New(rand.NewPCG(seed, 0))
 	upTo := func(bits int) int { return 1 << random.IntN(bits+1) }
-	s := emitSetup{transactions: seed%3 == 0, batchSetup: batchSetup{partitions: upTo(4), maxBuffered: 64 << 10 * upTo(10)}}
+	s := emitSetup{transactions: seed%3 == 0, partitions: upTo(4), maxBuffered: 64 << 10 * upTo(10)}
 	s.Concurrency, s.MaxInFlight, s.RetryBackoffMin, s.MaxAttempts = upTo(6), 4*upTo(12), time.Microsecond, 100
 	keys, took, mishapEach, emits := int64(upTo(8)), time.Duration(upTo(8))*100, 256*upTo(4), seed%3 < 2
 
@@ -329,7 +329,7 @@ func runRandomSeries(t *testing.T, seed uint64) {
 		}
 		h.finish(entries...)
 	}
-	pass(time.Second)
+	synctest.Sleep(time.Second)
 	h.requireFinished()
 	stats := h.runner.Stats()
 	assert.EqualValues(t, messages, stats.Handled)

@@ -65,9 +65,9 @@ func TestForwardersAdaptiveLimitsApplyPerWorkerAndNotPerGroup(t *testing.T) {
 			perSecond int64
 		}{{Limits{Concurrency: 20}, 20}, {Limits{Concurrency: 3}, 3}, {Limits{Concurrency: 20, PerSecond: 5}, 5}, {Limits{Concurrency: 20}, 20}} {
 			s.limits.Store(&c.Limits)
-			settle(3500 * time.Millisecond)
+			synctest.Sleep(3500 * time.Millisecond)
 			before := h.runner.Stats().Handled
-			settle(4 * time.Second)
+			synctest.Sleep(4 * time.Second)
 			assert.InDelta(t, 4*c.perSecond, h.runner.Stats().Handled-before, 1)
 		}
 	})
@@ -80,7 +80,7 @@ func TestRetriesThatWaitToRunInIsolationDoNotCountAsRunningCalls(t *testing.T) {
 			h, _ := startSteered(t, takesASecondWith(t, company, new(atomic.Int64)))
 			h.add(6)
 			var calls []int
-			for settle(500 * time.Millisecond); len(calls) < len(want); settle(time.Second) {
+			for synctest.Sleep(500 * time.Millisecond); len(calls) < len(want); synctest.Sleep(time.Second) {
 				calls = append(calls, h.runner.InFlight(&h.partition).Calls)
 			}
 			assert.Equal(t, want, calls)
@@ -96,14 +96,14 @@ func TestIsolatedRetryDoesNotStartWithoutTheLeaseOrAfterASkip(t *testing.T) {
 		h, _ := startSteered(t, takesASecondWith(t, turns.Alone, &noted))
 		h.add(6)
 		h.expireIn(1500 * time.Millisecond)
-		settle(500 * time.Millisecond)
+		synctest.Sleep(500 * time.Millisecond)
 		for offset := range int64(2) {
 			h.runner.Skip(&h.partition, offset)
 		}
-		settle(time.Minute)
+		synctest.Sleep(time.Minute)
 		assert.EqualValues(t, 1, noted.Load())
 		h.expireIn(time.Hour)
-		settle(time.Minute)
+		synctest.Sleep(time.Minute)
 		assert.EqualValues(t, 2, noted.Load())
 	})
 }
@@ -119,12 +119,12 @@ func TestCallsThatProbeTheHTTPServiceOvertakeOlderMessages(t *testing.T) {
 			return nil
 		})
 		s.limits.Store(&Limits{Probes: 1, Position: 1})
-		settle(1500 * time.Millisecond)
+		synctest.Sleep(1500 * time.Millisecond)
 		h.add(1000)
 		h.expireIn(1500 * time.Millisecond)
-		settle(100 * time.Millisecond)
+		synctest.Sleep(100 * time.Millisecond)
 		s.limits.Store(&Limits{Probes: 1, Position: 0.5})
-		settle(time.Minute)
+		synctest.Sleep(time.Minute)
 		if assert.Len(t, probed, 2) {
 			assert.EqualValues(t, 999, <-probed)
 			assert.InDelta(t, 499, <-probed, 8, "the queue chooses among every eighth of these messages")

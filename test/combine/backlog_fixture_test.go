@@ -285,7 +285,7 @@ func (c *backlogFixture) setCallTime(d time.Duration) {
 
 // join starts a worker.
 func (c *backlogFixture) join(id string) *process {
-	p := &process{link: link{k: c.k, via: c.gateway}, id: id, done: make(chan struct{})}
+	p := &process{k: c.k, via: c.gateway, id: id, done: make(chan struct{})}
 	var err error
 	p.m, err = joinGroup(&p.link, id, id, c.fixture)
 	must(c.t, err)

@@ -119,7 +119,7 @@ type process struct {
 
 // start starts a process that calls h with Run, or with RunBatch if s.bo is set.
 func (s *fixture) start(id string, h func(context.Context, *process, []*marshal.Message) error) *process {
-	p := &process{link: link{k: s.k, via: s.gateway, configure: s.configure}, id: id, done: make(chan struct{})}
+	p := &process{k: s.k, via: s.gateway, configure: s.configure, id: id, done: make(chan struct{})}
 	var err error
 	p.m, err = joinGroup(&p.link, id, id, s)
 	must(s.t, err)

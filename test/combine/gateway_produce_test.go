@@ -206,7 +206,7 @@ func (g *gateway) batchesOf(request *kmsg.ProduceRequest) (batches []batch) {
 			topic.Topic = fmt.Sprintf("%x", topic.TopicID)
 		}
 		for _, p := range topic.Partitions {
-			b := batch{place: place{Topic: topic.Topic, Partition: p.Partition}, encoded: p.Records}
+			b := batch{Topic: topic.Topic, Partition: p.Partition, encoded: p.Records}
 			g.check(b.ReadFrom(p.Records))
 			batches = append(batches, b)
 		}

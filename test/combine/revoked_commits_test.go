@@ -25,7 +25,7 @@ type reader struct {
 
 // join starts a member that has a consumer of topic t and does not read it yet.
 func (s *fixture) join(id string, options marshal.ConsumerOptions) *reader {
-	r := &reader{link: link{k: s.k}}
+	r := &reader{k: s.k}
 	var err error
 	r.m, err = joinGroup(&r.link, id, id, s)
 	must(s.t, err)

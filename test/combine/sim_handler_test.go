@@ -203,7 +203,7 @@ func (s *simulation) emit(c *call, msg *marshal.Message, in *input) {
 
 // work sleeps for the duration of a call. It returns an error if the call ends early because its context has ended.
 func (s *simulation) work(ctx context.Context, c *call) error {
-	d := s.MinWork + time.Duration(c.rng.Int64N(int64(s.MaxWork-s.MinWork)+1))
+	d := s.MinWork + c.rng.N(s.MaxWork-s.MinWork+1)
 	ignoresContext := s.IgnoresContext && oneIn(c.rng, 2) && d < time.Second // Run waits a second for such calls
 	hangs := false
 	s.locked(func() {

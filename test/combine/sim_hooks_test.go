@@ -95,7 +95,7 @@ func (s *simulation) enterHook(w *worker, name string, c *marshal.Claim) hookCal
 	s.checkHook(w, name, c)
 	w.hookCalls++
 	r := s.rng(decideHook, w.number, w.hookCalls)
-	h := hookCall{worker: w, place: p, state: w.claims[p], takes: time.Duration(r.Int64N(int64(s.HookTime) + 1)), fails: oneIn(r, 6)}
+	h := hookCall{worker: w, place: p, state: w.claims[p], takes: r.N(s.HookTime + 1), fails: oneIn(r, 6)}
 	w.inHook[p] = name
 	delete(w.claims, p)
 	return h

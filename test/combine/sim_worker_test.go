@@ -65,7 +65,7 @@ func (s *simulation) addWorker() *worker {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	w := &worker{
-		link:         link{k: s.broker.Cluster, via: s.gateway, configure: s.configureProducer},
+		k: s.broker.Cluster, via: s.gateway, configure: s.configureProducer,
 		number:       len(s.workers),
 		name:         fmt.Sprint("w", len(s.workers)),
 		done:         make(chan struct{}),

@@ -68,7 +68,7 @@ func reportWrongPasswords(k *kfake.Cluster) {
 			return nil, nil, false
 		}
 		resp := kr.ResponseKind().(*kmsg.SASLAuthenticateResponse)
-		resp.ErrorCode, resp.ErrorMessage = 58, kmsg.StringPtr("Authentication failed: Invalid username or password")
+		resp.ErrorCode, resp.ErrorMessage = 58, new("Authentication failed: Invalid username or password")
 		return resp, nil, true
 	})
 }

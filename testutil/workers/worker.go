@@ -303,8 +303,7 @@ func (m *Member) read() error {
 // handleReadError logs the failure of one partition and returns nil, so that reading continues. It
 // returns any other error.
 func (m *Member) handleReadError(err error) error {
-	var p *marshal.PartitionError
-	if errors.As(err, &p) {
+	if p, ok := errors.AsType[*marshal.PartitionError](err); ok {
 		_, err = fmt.Fprintln(m.log, "level=error partition failed:", p)
 		return err
 	}

@@ -145,16 +145,11 @@ func (s *scriptedClaim) handOver() {
 	s.Settle(nil)
 }
 
-func sleep(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
-}
-
 func TestHandoverWaitsForMessagesAndThenForOnRevoked(t *testing.T) {
 	withConsumer(t, func(t *testing.T, c *consumer) {
 		s := c.begin("t", 0)
 		load := s.expect(onAssigned)
-		sleep(time.Hour)
+		synctest.Sleep(time.Hour)
 		assert.Equal(t, Hold, s.State())
 		assert.Equal(t, extension.ReasonHookRunning, s.Loading())
 		assert.NoError(t, load.ctx.Err())
@@ -166,7 +161,7 @@ func TestHandoverWaitsForMessagesAndThenForOnRevoked(t *testing.T) {
 		assert.Error(t, load.ctx.Err(), "the context ends with the call")
 
 		s.Drain()
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		s.expectNone()
 		s.Settle(nil)
 		save := s.expect(onRevoked)
@@ -202,9 +197,9 @@ func TestOnAssignedIsRetriedAndReported(t *testing.T) {
 			for i := range 12 {
 				s.expect(onAssigned).finishWith(fail)
 				assert.Equal(t, i >= 2, errors.Is(c.health(), sentinel.ErrHandlerFailed), "after %d s", i)
-				sleep(99 * time.Millisecond)
+				synctest.Sleep(99 * time.Millisecond)
 				s.expectNone()
-				sleep(901 * time.Millisecond)
+				synctest.Sleep(901 * time.Millisecond)
 			}
 			assert.Equal(t, 2, c.warnings(text), "expected one warning at once, and one after 10 s")
 			assert.ErrorContains(t, c.health(), text)
@@ -225,7 +220,7 @@ func TestNoOtherHookRunsAfterAFailedOnAssigned(t *testing.T) {
 		s.expect(onAssigned).finish(errStore)
 		s.handOver()
 		assert.True(t, s.Released())
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		assert.ErrorIs(t, c.health(), errStore)
 		s.End(sentinel.ErrClaimLost, nil)
 		s.expectNone()
@@ -248,7 +243,7 @@ func TestFailedOnRevokedAndOnLostAreReportedAndNotRetried(t *testing.T) {
 			next.expect(onLost).finishWith(func() error { panic(fail()) })
 			assert.Equal(t, 1, c.warnings("OnLost of t/0 failed"))
 			c.open("t", 0)
-			sleep(time.Minute)
+			synctest.Sleep(time.Minute)
 			s.expectNone()
 			next.expectNone()
 		})
@@ -282,7 +277,7 @@ func TestDrainCancelsOnAssignedAndRunsALaterHookOnlyIfItSucceeded(t *testing.T) 
 		s.expect(onRevoked)
 	})
 	drain("succeeds after the claim has ended", func(t *testing.T, _ *consumer, s *scriptedClaim, load *scriptedCall) {
-		sleep(drainTimeout)
+		synctest.Sleep(drainTimeout)
 		assert.True(t, s.Released())
 		s.End(sentinel.ErrClaimLost, nil)
 		s.expectNone()
@@ -316,9 +311,9 @@ func TestHookThatIgnoresItsContextHoldsUpOnlyItsPartition(t *testing.T) {
 			s := c.open("t", keys[0])
 			s.handOver()
 			save := s.expect(onRevoked)
-			sleep(drainTimeout - 1)
+			synctest.Sleep(drainTimeout - 1)
 			assert.False(t, s.Released())
-			sleep(1 + time.Millisecond)
+			synctest.Sleep(1 + time.Millisecond)
 			assert.True(t, s.Released())
 			assert.Equal(t, context.DeadlineExceeded, save.ctx.Err())
 			assert.Equal(t, 1, c.warnings("timed out"))
@@ -330,7 +325,7 @@ func TestHookThatIgnoresItsContextHoldsUpOnlyItsPartition(t *testing.T) {
 			}
 			next := later.begin("t", keys[1])
 			later.open("other", keys[1])
-			sleep(problems.LastsAfter)
+			synctest.Sleep(problems.LastsAfter)
 			next.expectNone()
 			assert.ErrorContains(t, c.health(), "is still running")
 			assert.ErrorContains(t, later.health(), "until OnRevoked of the previous claim")
@@ -359,10 +354,10 @@ func TestOnRevokedAndOnLostWaitForCancelledHandlers(t *testing.T) {
 			} else {
 				s.End(sentinel.ErrClaimLost, running.Load)
 			}
-			sleep(handlerGrace / 2)
+			synctest.Sleep(handlerGrace / 2)
 			s.expectNone()
 			running.Store(false)
-			sleep(pollEvery)
+			synctest.Sleep(pollEvery)
 			s.expect(last).finish(nil)
 			s.End(sentinel.ErrClaimLost, nil)
 		}
@@ -372,7 +367,7 @@ func TestOnRevokedAndOnLostWaitForCancelledHandlers(t *testing.T) {
 		s.Drain()
 		s.Settle(running.Load)
 		assert.False(t, s.Resume(), "the claim cannot resume after its partitions have ended")
-		sleep(handlerGrace)
+		synctest.Sleep(handlerGrace)
 		s.expectNone()
 		assert.Equal(t, Replace, s.State())
 		s.End(sentinel.ErrClaimLost, running.Load)
@@ -386,12 +381,12 @@ func TestHooksWaitForAValidLease(t *testing.T) {
 		c.leaseExpired.Store(true)
 		s.handOver()
 		fresh := c.begin("t", 1)
-		sleep(time.Minute)
+		synctest.Sleep(time.Minute)
 		s.expectNone()
 		fresh.expectNone()
 		assert.False(t, s.Released())
 		c.leaseExpired.Store(false)
-		sleep(recheckLease)
+		synctest.Sleep(recheckLease)
 		fresh.expect(onAssigned)
 
 		save := s.expect(onRevoked)
@@ -436,7 +431,7 @@ func TestHooksShareTheTimeLimitOfTermination(t *testing.T) {
 		load.finish(load.ctx.Err())
 		c.begin("t", 3).expectNone()
 
-		sleep(7 * time.Second)
+		synctest.Sleep(7 * time.Second)
 		slow.handOver()
 		deadline, _ := slow.expect(onRevoked).ctx.Deadline()
 		assert.Equal(t, 9*time.Second, deadline.Sub(began))

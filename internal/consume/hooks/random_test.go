@@ -170,7 +170,7 @@ func TestHooksArePairedAndNeverOverlap(t *testing.T) {
 					claim.end()
 				}
 			}
-			sleep(time.Minute)
+			synctest.Sleep(time.Minute)
 
 			for _, c := range l.claims {
 				assert.Regexp(t, validHistory, c.history, fmt.Sprint("seed ", seed))

@@ -3,6 +3,7 @@ package hooks
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -24,11 +25,11 @@ func TestSeekInAHookOutlivesTheClaimButObeysTheCallersContext(t *testing.T) {
 			seeks = append(seeks, seek)
 		}
 		cancel()
-		sleep(time.Second)
+		synctest.Sleep(time.Second)
 		s.End(sentinel.ErrClaimLost, nil)
-		sleep(seekGrace - time.Millisecond)
+		synctest.Sleep(seekGrace - time.Millisecond)
 		assert.Equal(t, []error{context.DeadlineExceeded, context.Canceled, nil}, []error{seeks[0].Err(), seeks[1].Err(), seeks[2].Err()})
-		sleep(time.Millisecond)
+		synctest.Sleep(time.Millisecond)
 		assert.Error(t, seeks[2].Err())
 	})
 }

@@ -68,10 +68,8 @@ func (o Origin) External() bool { return o == Mirrored || o == Foreign }
 // An ID that either side does not know matches any other.
 func OriginOf(offset int64, metadata string, topicID lease.TopicID, clusterID string) Origin {
 	fields, own := strings.CutPrefix(metadata, metadataPrefix)
-	cluster := ""
-	if at := strings.LastIndex(fields, clusterField); at >= 0 {
-		cluster, _, _ = strings.Cut(fields[at+len(clusterField):], " ")
-	}
+	_, cluster, _ := strings.CutLast(fields, clusterField)
+	cluster, _, _ = strings.Cut(cluster, " ")
 	names := func(id lease.TopicID) bool { return strings.HasPrefix(fields, "topic="+id.String()) }
 	switch {
 	case offset < 0:

@@ -51,7 +51,7 @@ func TestStalledMessageIsReportedSoonerIfLaterMessagesHaveFinished(t *testing.T)
 	m := newFakeHost(0).Monitor
 	for wait, want := range map[time.Duration]extension.Cause{5 * time.Second: extension.CausePassed, time.Minute: extension.CauseNone} {
 		m.conditions.now = wait
-		assert.Equal(t, want, m.judge(&Found{Condition: extension.Condition{Kind: extension.ConditionStalled}, passed: true}))
+		assert.Equal(t, want, m.judge(&Found{Kind: extension.ConditionStalled, passed: true}))
 	}
 }
 

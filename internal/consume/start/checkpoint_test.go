@@ -32,7 +32,7 @@ func newExactlyOnceFake() *exactlyOnceFake {
 }
 
 func (f *exactlyOnceFake) commit(id lease.TopicID, next int64, ranges ...window.Range) {
-	c := txn.Checkpoint{Set: progress.Set{Next: next, Ranges: ranges, LeaderEpoch: 1}, TopicID: id}
+	c := txn.Checkpoint{Next: next, Ranges: ranges, LeaderEpoch: 1, TopicID: id}
 	f.group.Update(func(w *lease.World, _ *extension.State, _ bool) []lease.Directive {
 		c.Mark = progress.MarkOf(w)
 		return nil

@@ -22,7 +22,7 @@ func lostOffsets(t *testing.T, raw []byte, maxBatchBytes int) (from, to int64) {
 }
 
 func batchAt(base int64, records []kmsg.Record) batchSpec {
-	return batchSpec{RecordBatch: kmsg.RecordBatch{FirstOffset: base}, records: records}
+	return batchSpec{FirstOffset: base, records: records}
 }
 
 // The damaged batch has the offsets 40 to 79, and two good batches follow it. The size of the first

@@ -42,8 +42,8 @@ func TestSlowMemberTrialMeasuresOnlyUnpausedPartitionsWithTraffic(t *testing.T) 
 	member, previous := lease.InstanceID{1}, lease.InstanceID{2}
 	evidence := func(f LoadFigure, timedBy lease.InstanceID, measured ...lease.InstanceID) trialEvidence {
 		table := loadTable{topics: map[string]loadEntries{"t": {
-			{Demand: Demand{LoadFigure: f, TimedBy: timedBy}, reportedBy: member},
-			{Demand: Demand{LoadFigure: LoadFigure{Rate: 1}}, reportedBy: member},
+			{LoadFigure: f, TimedBy: timedBy, reportedBy: member},
+			{Rate: 1, reportedBy: member},
 		}}}
 		return table.trialEvidence(measured)[member]
 	}

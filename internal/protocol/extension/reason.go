@@ -115,8 +115,8 @@ func (c Condition) read() reading {
 	// A failed call is "FailedWith CLASS (STATUS) and DELAY", between semicolons. A long reason is cut off anywhere.
 	var call string
 	if f.before, call, f.failedCall = strings.Cut(reason, FailedWith); !f.failedCall {
-		if i := strings.LastIndex(reason, "; "); i >= 0 && strings.HasPrefix(FailedWith, reason[i+2:]) {
-			f.before = reason[:i]
+		if before, last, ok := strings.CutLast(reason, "; "); ok && strings.HasPrefix(FailedWith, last) {
+			f.before = before
 		}
 		return f
 	}

@@ -53,7 +53,7 @@ func randomShard(t *testing.T, seed uint64) *shard {
 			}
 		case 10:
 			s.append(lease.Record{Kind: lease.KindSnapshot, Snapshot: lease.Snapshot{
-				Upto: int64(r.IntN(int(s.next) + 3)), Author: id(n), Count: 1 + uint32(r.IntN(2)), Chunk: []byte("garbage")}})
+				Upto: r.N(s.next + 3), Author: id(n), Count: 1 + uint32(r.IntN(2)), Chunk: []byte("garbage")}})
 		case 11:
 			s.write(n, lease.Record{Kind: lease.KindLeave})
 			if in := s.log.World().Instance(id(n)); in == nil || in.Status == lease.Ended {

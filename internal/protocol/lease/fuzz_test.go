@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -130,12 +131,8 @@ type observedState struct {
 
 func observeState(w *World) observedState {
 	im := observedState{w.Last(), map[Key]Lease{}, map[Key]Progress{}, map[InstanceID]Instance{}}
-	for k, l := range w.Leases() {
-		im.leases[k] = l
-	}
-	for k, p := range w.AllProgress() {
-		im.progress[k] = p
-	}
+	maps.Insert(im.leases, w.Leases())
+	maps.Insert(im.progress, w.AllProgress())
 	for _, id := range someIDs {
 		if in := w.Instance(id); in != nil {
 			im.instances[id] = *in
@@ -203,9 +200,7 @@ func checkStep(before, after observedState, rec *Record, events []Event) error {
 // checkEvents checks that the events report exactly the leases that changed.
 func checkEvents(before, after observedState, events []Event) error {
 	fromEvents := map[Key]Lease{}
-	for k, l := range before.leases {
-		fromEvents[k] = l
-	}
+	maps.Copy(fromEvents, before.leases)
 	for _, e := range events {
 		switch e.Kind {
 		case Granted, HandedOver, TakenOver:

@@ -211,7 +211,7 @@ func (p *parser) pinned() (pinned []Key) {
 func (p *parser) ended() {
 	w := p.w
 	for n := p.count(19); n > 0 && p.err == nil; n-- {
-		in := &instance{Instance: Instance{ID: p.id(), Client: p.string(MaxLabel), Status: Ended}}
+		in := &instance{ID: p.id(), Client: p.string(MaxLabel), Status: Ended}
 		in.FirstJoin, in.EndedAt = p.offset(), p.offset()
 		in.hash = hashID(in.ID)
 		p.check(!in.ID.IsZero() && w.instances[in.ID] == nil, "ended instance without an id of its own")
@@ -333,7 +333,7 @@ func (p *parser) lastOwner() *instance {
 	client := p.bytes(int(p.int(MaxLabel)))
 	in := p.former[string(client)]
 	if in == nil {
-		in = &instance{Instance: Instance{Client: string(client), Status: Ended}}
+		in = &instance{Client: string(client), Status: Ended}
 		p.former[in.Client] = in
 	}
 	return in

@@ -37,13 +37,13 @@ func (s *source) n(limit int) int {
 // oneIn returns true with a chance of one in the given number.
 func (s *source) oneIn(in int) bool { return s.n(in) == in-1 }
 
-func pick[T any](s *source, from []T) T { return from[s.n(len(from))] }
+func (s *source) pick[T any](from []T) T { return from[s.n(len(from))] }
 
 func (s *source) key() Key {
 	if s.oneIn(40) {
-		return pick(s, otherKeys)
+		return s.pick(otherKeys)
 	}
-	return pick(s, someKeys)
+	return s.pick(someKeys)
 }
 
 func (s *source) epoch(w *World, k Key) int64 {
@@ -58,7 +58,7 @@ func (s *source) epoch(w *World, k Key) int64 {
 
 func (s *source) next() int64 {
 	if s.oneIn(50) {
-		return pick(s, []int64{-1, math.MinInt64, math.MaxInt64})
+		return s.pick([]int64{-1, math.MinInt64, math.MaxInt64})
 	}
 	return int64(s.n(40))
 }
@@ -81,7 +81,7 @@ func (s *source) record(w *World) Record {
 	case s.oneIn(60):
 		r.Offset -= int64(s.n(9))
 	}
-	r.Kind = pick(s, []Kind{
+	r.Kind = s.pick([]Kind{
 		KindHeartbeat, KindHeartbeat, KindHeartbeat, KindClaim, KindClaim, KindRelease, KindRelease, KindJoin, KindJoin,
 		KindDirective, KindEvict, KindEvict, KindLeave, KindClaim, Foreign, KindNewer, KindSnapshot, KindProbe, KindBase,
 	})
@@ -120,7 +120,7 @@ func (s *source) record(w *World) Record {
 		takeover := s.oneIn(2)
 		r.Evict.Takeover = takeover || s.oneIn(4)
 		for range 1 + s.n(2) {
-			t := Target{Instance: pick(s, someIDs), Renewed: int64(s.n(256))}
+			t := Target{Instance: s.pick(someIDs), Renewed: int64(s.n(256))}
 			if takeover {
 				t.Instance, _ = takeoverPair(w)
 			}
@@ -136,7 +136,7 @@ func (s *source) record(w *World) Record {
 			r.Directive.Epoch = s.epoch(w, k)
 		}
 	case KindBase:
-		r.Base = Base{Seen: r.Offset - 1 - int64(s.n(3)) + int64(s.n(3)), TokenBase: pick(s, []int64{0, 77, 1 << 61, 1 << 62, -1})}
+		r.Base = Base{Seen: r.Offset - 1 - int64(s.n(3)) + int64(s.n(3)), TokenBase: s.pick([]int64{0, 77, 1 << 61, 1 << 62, -1})}
 	}
 	return r
 }
@@ -148,7 +148,7 @@ func (s *source) alive(w *World, first InstanceID) InstanceID {
 		if in := w.Instance(first); in == nil || in.Status == Alive {
 			break
 		}
-		first = pick(s, someIDs)
+		first = s.pick(someIDs)
 	}
 	return first
 }
@@ -182,7 +182,7 @@ func takeoverPair(w *World) (target, newer InstanceID) {
 }
 
 func (s *source) author(r *Record, w *World) {
-	r.Instance = pick(s, someIDs)
+	r.Instance = s.pick(someIDs)
 	if _, a := takeoverPair(w); r.Kind == KindEvict && !a.IsZero() && s.oneIn(2) {
 		r.Instance = a
 	} else if !s.oneIn(8) {
@@ -196,7 +196,7 @@ func (s *source) author(r *Record, w *World) {
 	case s.oneIn(20):
 		seq = uint64(s.n(6))
 	case s.oneIn(80):
-		seq += pick(s, []uint64{1<<32 - 1, 1 << 32, math.MaxUint64 - seq})
+		seq += s.pick([]uint64{1<<32 - 1, 1 << 32, math.MaxUint64 - seq})
 	}
 	s.seqs[r.Instance] = seq
 	if in != nil && seq > in.Seq && seq-in.Seq > MaxSeqJump {
@@ -207,11 +207,11 @@ func (s *source) author(r *Record, w *World) {
 
 func (s *source) join(j *Join) {
 	*j = Join{
-		Client: pick(s, []string{"x", "y", "z"}), Host: "h", TTL: time.Duration(s.n(50)) * time.Second,
-		MaxVersion: pick(s, []uint8{2, 2, 3, 0, 255}), TokenBase: pick(s, []int64{0, 5, 9}),
+		Client: s.pick([]string{"x", "y", "z"}), Host: "h", TTL: time.Duration(s.n(50)) * time.Second,
+		MaxVersion: s.pick([]uint8{2, 2, 3, 0, 255}), TokenBase: s.pick([]int64{0, 5, 9}),
 	}
 	if s.oneIn(30) {
-		j.TokenBase = pick(s, []int64{-1, 1 << 62, 1<<62 - 1})
+		j.TokenBase = s.pick([]int64{-1, 1 << 62, 1<<62 - 1})
 	}
 	if s.oneIn(20) {
 		j.TopicID = TopicID{1}
@@ -219,17 +219,17 @@ func (s *source) join(j *Join) {
 	for range s.n(3) {
 		in := Interest{Whole: s.oneIn(2), Greedy: s.oneIn(2), Max: int32(s.n(3)), Weight: int32(s.n(3))}
 		for range s.n(3) {
-			in.Topics = append(in.Topics, TopicInterest{pick(s, someTopics), int32(s.n(6)), 0})
+			in.Topics = append(in.Topics, TopicInterest{s.pick(someTopics), int32(s.n(6)), 0})
 		}
 		j.Interests = append(j.Interests, in)
 	}
 	for range s.n(2) {
-		j.Pinned = append(j.Pinned, pick(s, someKeys))
+		j.Pinned = append(j.Pinned, s.pick(someKeys))
 	}
 }
 
 func (s *source) release(r *Record, w *World) {
-	r.Release = Release{Successor: pick(s, someIDs), Unfit: s.oneIn(3)}
+	r.Release = Release{Successor: s.pick(someIDs), Unfit: s.oneIn(3)}
 	if s.oneIn(3) {
 		r.Release.Successor = InstanceID{}
 	} else if !s.oneIn(3) {

@@ -47,8 +47,7 @@ func TestEndedMemberIgnoresEveryCall(t *testing.T) {
 		})
 	}
 	exported := reflect.TypeFor[*Member]()
-	for i := range exported.NumMethod() {
-		f := exported.Method(i)
+	for f := range exported.Methods() {
 		if f.Type.NumOut() == 1 && f.Type.Out(0) == reflect.TypeFor[Output]() {
 			assert.Contains(t, calls, f.Name)
 		}

@@ -219,8 +219,8 @@ func TestCanonicalEncodingDelimitsEachPart(t *testing.T) {
 	assert.NotEqual(t, form(func(e *encoder) { e.str("ab"); e.str("c") }), form(func(e *encoder) { e.str("a"); e.str("bc") }))
 	key := lease.Key{Topic: "t"}
 	one := map[lease.Key]bool{key: true}
-	assert.NotEqual(t, form(func(e *encoder) { each(e, one, func(bool) {}); each(e, nil, func(bool) {}) }),
-		form(func(e *encoder) { each(e, nil, func(bool) {}); each(e, one, func(bool) {}) }))
+	assert.NotEqual(t, form(func(e *encoder) { e.each(one, func(bool) {}); e.each(nil, func(bool) {}) }),
+		form(func(e *encoder) { e.each(nil, func(bool) {}); e.each(one, func(bool) {}) }))
 	assert.NotEqual(t, form(func(e *encoder) { e.content(joinContent{pinned: []lease.Key{key}}); e.content(joinContent{}) }),
 		form(func(e *encoder) { e.content(joinContent{}); e.content(joinContent{pinned: []lease.Key{key}}) }))
 	assert.Len(t, form(func(e *encoder) { e.bit(true, false) }), 2)

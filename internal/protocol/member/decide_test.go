@@ -151,7 +151,7 @@ func TestDroppingAClaimRemovesAllItsState(t *testing.T) {
 	q.phase, c.draining = draining, 2
 	c.ready[k], c.releasing[k], c.reclaimed[k] = true, 7, true
 	for i := range int32(2) {
-		m.heartbeat.dirty[part(i)] = &progress{Position: Position{Key: part(i)}}
+		m.heartbeat.dirty[part(i)] = &progress{Key: part(i)}
 	}
 	m.drop(k, q)
 	m.forgetPositions(k)
@@ -176,7 +176,7 @@ func TestLostClaimsAreStoppedOnceAndInOrder(t *testing.T) {
 	under, idle := part(3), part(5)
 	m.claims.byKey[under].release = 9
 	m.claims.byKey[idle].idle = true
-	m.heartbeat.dirty[under] = &progress{Position: Position{Key: under}}
+	m.heartbeat.dirty[under] = &progress{Key: under}
 	m.out = Output{}
 	m.stopLost()
 	var keys []lease.Key

@@ -168,7 +168,7 @@ func TestHeartbeatIsSplitByTopicIDAndBySize(t *testing.T) {
 	m := memberWithPeers()
 	list := func(ids ...byte) (ps []*progress) {
 		for i, id := range ids {
-			ps = append(ps, &progress{Position: Position{Key: part(int32(i)), TopicID: lease.TopicID{id}, Epoch: 3, Next: 4}})
+			ps = append(ps, &progress{Key: part(int32(i)), TopicID: lease.TopicID{id}, Epoch: 3, Next: 4})
 		}
 		return ps
 	}
@@ -180,7 +180,7 @@ func TestHeartbeatIsSplitByTopicIDAndBySize(t *testing.T) {
 	m.own.maxSize = minRecordSize
 	var many []*progress
 	for i := range 1000 {
-		many = append(many, &progress{Position: Position{Key: lease.Key{Topic: fmt.Sprintf("t%d", i/10), Partition: int32(i % 10)}, Epoch: 1 << 60, Next: 1 << 60}})
+		many = append(many, &progress{Key: lease.Key{Topic: fmt.Sprintf("t%d", i/10), Partition: int32(i % 10)}, Epoch: 1 << 60, Next: 1 << 60})
 	}
 	total := 0
 	for rest = many; len(rest) > 0; {
@@ -205,7 +205,7 @@ func TestOversizedHeartbeatIsFollowedAtOnceByAnEmptyOne(t *testing.T) {
 	refused := 0
 	p.lose = func(r *lease.Record) bool { return encodedSize(*r) > limit }
 	n := len(p.written)
-	for i := 0; i < 200; i++ {
+	for range 200 {
 		s.pass(100 * ms)
 		for ; n < len(p.written); n++ {
 			if p.lose(&p.written[n]) {

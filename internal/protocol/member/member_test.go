@@ -139,7 +139,7 @@ func TestRecordSplittingStartsANewPartBeforeTheSizeLimitIsExceeded(t *testing.T)
 
 func TestHeartbeatPacksAsManyOffsetsAsFitAndAtLeastOne(t *testing.T) {
 	m := memberWithPeers()
-	list := []*progress{{Position: Position{Key: part(0)}}, {Position: Position{Key: part(1)}}, {Position: Position{Key: part(2)}}}
+	list := []*progress{{Key: part(0)}, {Key: part(1)}, {Key: part(2)}}
 	for bound, want := range map[int]int{
 		0: 1, topicSize + 1 + 2*positionSize - 1: 1, topicSize + 1 + 2*positionSize: 2, topicSize + 1 + 3*positionSize - 1: 2, topicSize + 1 + 3*positionSize: 3,
 	} {

@@ -135,8 +135,8 @@ func TestOnlyTwoMembersHeartbeatWhenASilentPeersTTLEnds(t *testing.T) {
 }
 
 func lastRecordIndex(log []lease.Record, id lease.InstanceID) int {
-	for i := len(log) - 1; i >= 0; i-- {
-		if log[i].Instance == id {
+	for i, l := range slices.Backward(log) {
+		if l.Instance == id {
 			return i
 		}
 	}

@@ -216,10 +216,10 @@ func TestOffsetsNotYetReadBackAreListedInPartitionOrder(t *testing.T) {
 	m := memberWithPeers()
 	whole := lease.Key{Topic: "t", Partition: lease.WholeTopic}
 	for i := range int32(9) {
-		m.heartbeat.dirty[part(i)] = &progress{Position: Position{Key: part(i), Epoch: 5, Next: int64(i)}}
+		m.heartbeat.dirty[part(i)] = &progress{Key: part(i), Epoch: 5, Next: int64(i)}
 	}
-	m.heartbeat.dirty[part(9)] = &progress{Position: Position{Key: part(9), Epoch: 4}}
-	m.heartbeat.dirty[lease.Key{Topic: "u"}] = &progress{Position: Position{Key: lease.Key{Topic: "u"}, Epoch: 5}}
+	m.heartbeat.dirty[part(9)] = &progress{Key: part(9), Epoch: 4}
+	m.heartbeat.dirty[lease.Key{Topic: "u"}] = &progress{Key: lease.Key{Topic: "u"}, Epoch: 5}
 	ps := m.unconfirmedPositions(whole, 5)
 	require.Len(t, ps, 9)
 	for i, p := range ps {

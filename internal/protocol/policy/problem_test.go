@@ -44,7 +44,7 @@ func randomProblem(r *rand.Rand, equal bool) *problem {
 			seen = m
 			s := stake{consumer: int32(c), pool: int32(j), weight: weights[c], most: noLimit, tie: r.Uint32()}
 			if left > 0 {
-				s.held = int32(r.IntN(int(left) + 1))
+				s.held = r.N(left + 1)
 				left -= s.held
 			}
 			if !equal && r.IntN(8) == 0 {
@@ -193,12 +193,12 @@ func TestHalfFinishedAssignmentNeedsOnlyTheRemainingMoves(t *testing.T) {
 			stakes := q.stakesOf(j)
 			for i := range stakes {
 				if s := &stakes[i]; s.x < s.held {
-					n := int32(r.IntN(int(s.held-s.x) + 1))
+					n := r.N(s.held - s.x + 1)
 					s.held -= n
 					gain += n
 				}
 			}
-			gain += unheld - int32(r.IntN(int(unheld)+1))
+			gain += unheld - r.N(unheld+1)
 			for i := range stakes {
 				if s := &stakes[i]; s.x > s.held && gain > 0 {
 					n := min(gain, s.x-s.held)

@@ -3,6 +3,7 @@ package policy
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -76,7 +77,7 @@ func (g *randomGroup) rejoin(n string) {
 
 func (g *randomGroup) key() lease.Key {
 	t := g.topics[g.r.IntN(len(g.topics))]
-	return key(t, int32(g.r.IntN(int(g.parts[t])+1))-1)
+	return key(t, g.r.N(g.parts[t]+1)-1)
 }
 
 // randomChange makes one random change to the group.
@@ -161,12 +162,7 @@ func (g *randomGroup) check(t *testing.T, seed uint64, p *Plan) {
 }
 
 func contains(keys []lease.Key, k lease.Key) bool {
-	for _, o := range keys {
-		if o == k {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(keys, k)
 }
 
 // With a fixed set of members, any order of moves reaches balance and moves no partition twice. The

@@ -62,7 +62,7 @@ func (f *fleet) publish(rate func(lease.Key) int64) {
 	reports := map[*worker][]extension.PartitionLoad{}
 	for k := range f.w.Leases() {
 		w := f.owner(k)
-		reports[w] = append(reports[w], extension.PartitionLoad{Key: k, LoadFigure: extension.LoadFigure{Rate: rate(k), Samples: 10}})
+		reports[w] = append(reports[w], extension.PartitionLoad{Key: k, Rate: rate(k), Samples: 10})
 	}
 	for range 5 {
 		for _, w := range f.workers {

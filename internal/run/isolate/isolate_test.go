@@ -27,7 +27,7 @@ type group struct {
 }
 
 func newGroup() *group {
-	return &group{Log: Log{World: lease.NewWorld(lease.TopicID{}), State: new(extension.State)}}
+	return &group{World: lease.NewWorld(lease.TopicID{}), State: new(extension.State)}
 }
 
 // worker is a member that runs at most one call.

@@ -100,8 +100,7 @@ func (r *fixture) do(f func()) {
 // pass advances virtual time. The test may then read the fixture's fields until it acts again.
 func (r *fixture) pass(d time.Duration) {
 	r.do(func() {}) // taking the lock orders the test's earlier reads before whatever happens next
-	time.Sleep(d)
-	synctest.Wait()
+	synctest.Sleep(d)
 }
 
 func (r *fixture) on(call string, hook func() error) { r.do(func() { r.hooks[call] = hook }) }
@@ -216,7 +215,7 @@ func (r *fixture) FetchStableOffsets(_ context.Context, _ string, cs []kafka.Com
 
 func (r *fixture) EpochEnds(_ context.Context, parts []kafka.FetchPart) (results []kafka.EpochEnd) {
 	r.do(func() {
-		results = slices.Repeat([]kafka.EpochEnd{{EpochEnd: progress.EpochEnd{Offset: r.epochEnd.Offset}, Err: r.epochEnd.Err}}, len(parts))
+		results = slices.Repeat([]kafka.EpochEnd{{Offset: r.epochEnd.Offset, Err: r.epochEnd.Err}}, len(parts))
 		for i, p := range parts {
 			if p.LeaderEpoch < r.leaderEpoch {
 				results[i].Err = kafka.ErrNotLeader

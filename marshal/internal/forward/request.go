@@ -107,8 +107,8 @@ const DefaultContentType = "application/octet-stream"
 
 // lastHeader returns the value of the last header with a name, in any case, or "".
 func lastHeader(headers []*sarama.RecordHeader, name string) string {
-	for i := len(headers) - 1; i >= 0; i-- {
-		if h := headers[i]; len(h.Key) == len(name) && bytes.EqualFold(h.Key, []byte(name)) {
+	for _, h := range slices.Backward(headers) {
+		if len(h.Key) == len(name) && bytes.EqualFold(h.Key, []byte(name)) {
 			return strings.Trim(string(h.Value), " \t")
 		}
 	}

@@ -73,7 +73,7 @@ type simService struct {
 }
 
 func (s *simulation) between(least, most time.Duration) time.Duration {
-	return least + time.Duration(s.random.Int64N(int64(most-least)))
+	return least + s.random.N(most-least)
 }
 
 // logUniform is like between, but each order of magnitude is equally likely.
@@ -81,7 +81,7 @@ func (s *simulation) logUniform(least, most time.Duration) time.Duration {
 	return time.Duration(float64(least) * math.Pow(float64(most)/float64(least), s.random.Float64()))
 }
 
-func pick[T any](s *simulation, choices ...T) T { return choices[s.random.IntN(len(choices))] }
+func (s *simulation) pick[T any](choices ...T) T { return choices[s.random.IntN(len(choices))] }
 
 func (s *simulation) run() {
 	concurrency, chosen := 1<<s.random.IntN(9), s.random.IntN(2) == 0
@@ -106,11 +106,11 @@ func (s *simulation) run() {
 	for range 6 {
 		time.Sleep(s.between(time.Millisecond, 3*time.Second))
 		s.produce(simKeys)
-		p := pick(s, s.pods...)
+		p := s.pick(s.pods...)
 		if s.random.IntN(2) == 0 { // so that some messages are waiting to be sent again
 			s.crashRepeatedly(p)
 		}
-		pick(s, s.deploy, s.refuse, s.refuse, s.loseLease, s.loseLease, s.drain, s.pause, s.skip, s.loseService)(p)
+		s.pick(s.deploy, s.refuse, s.refuse, s.loseLease, s.loseLease, s.drain, s.pause, s.skip, s.loseService)(p)
 	}
 
 	// A crash counts against a message only while other messages are answered, so keep producing.
@@ -149,7 +149,7 @@ func (s *simulation) loseSeveralServices() {
 	epochSum := s.epochSum()
 	anyWorks := slices.ContainsFunc(s.pods, func(p *pod) bool { return !slices.Contains(dead, p.to) })
 	for _, to := range dead {
-		to.openPort(pick(s, 0, s.logUniform(dropTime, time.Minute)))
+		to.openPort(s.pick(0, s.logUniform(dropTime, time.Minute)))
 		for range 2 {
 			time.Sleep(s.logUniform(time.Second, 4*time.Minute))
 			if s.produce(1 + s.random.IntN(defaultPartitions)); anyWorks {
@@ -165,12 +165,12 @@ func (s *simulation) loseSeveralServices() {
 }
 
 func (s *simulation) newService() *simService {
-	latency, survives := s.between(time.Millisecond, pick(s, 200*time.Millisecond, 2*time.Second)), s.random.IntN(4) == 0
+	latency, survives := s.between(time.Millisecond, s.pick(200*time.Millisecond, 2*time.Second)), s.random.IntN(4) == 0
 	to := new(simService)
 	to.service = s.serve(&service{
-		workers: pick(s, 0, 0, 2, 4, 16), restart: s.between(10*time.Millisecond, pick(s, time.Second, time.Second, 20*time.Second, 20*time.Second, 3*time.Minute)),
-		idleTimeout: s.between(time.Millisecond, 2*time.Second), connectTime: pick(s, 0, 0, 0, time.Second), portForwarded: s.random.IntN(2) == 0,
-		drops: pick(s, nil, nil, []string{http.MethodOptions}),
+		workers: s.pick(0, 0, 2, 4, 16), restart: s.between(10*time.Millisecond, s.pick(time.Second, time.Second, 20*time.Second, 20*time.Second, 3*time.Minute)),
+		idleTimeout: s.between(time.Millisecond, 2*time.Second), connectTime: s.pick(0, 0, 0, time.Second), portForwarded: s.random.IntN(2) == 0,
+		drops: s.pick(nil, nil, []string{http.MethodOptions}),
 		behavior: func(v seenRequest) behavior {
 			a := behavior{after: latency * time.Duration(1+v.message%7) / 7}
 			to.mu.Lock()
@@ -215,7 +215,7 @@ func (s *simulation) deploy(p *pod) {
 }
 
 func (s *simulation) refuse(p *pod) {
-	status := pick(s, 302, 401, 404, 422, 429, 500, 502, 503)
+	status := s.pick(302, 401, 404, 422, 429, 500, 502, 503)
 	if status == http.StatusUnprocessableEntity { // each request in flight that succeeds lets up to 4 more rejected messages become dead letters
 		s.mayReject += 20*len(s.pods) + 4*len(s.requests(inFlight))
 	}

@@ -128,7 +128,7 @@ func TestCrashSuspectBacksOffWithUnlimitedAttempts(t *testing.T) {
 
 func TestCrashSuspectIsClearedWhenServiceSurvivesIt(t *testing.T) {
 	for _, o := range []Outcome{Failed, TimedOut, BadGateway, Deferred, Throttled, Unavailable} {
-		c, h := New(defaults), History{suspicion: suspicion{breaks: 3}}
+		c, h := New(defaults), History{breaks: 3}
 		send(c, new(History), Accepted, 0)
 		send(c, &h, o, 0)
 		assert.Equal(t, turns.Any, h.Company(), "outcome %d", o)

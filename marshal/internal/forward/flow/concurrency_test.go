@@ -99,7 +99,7 @@ func TestRandomTimeoutsCostLittleThroughput(t *testing.T) {
 func TestServiceWithNonFIFOQueueIsKeptBusyWithoutDeadLetters(t *testing.T) {
 	for _, queue := range []Queue{NewestFirst, RandomOrder} {
 		report := Plan{
-			Load: Load{Forwarders: 1, Keys: 300}, Instances: []int{2}, Queue: queue, Takes: time.Second, From: 10 * time.Minute, To: 90 * time.Minute,
+			Forwarders: 1, Keys: 300, Instances: []int{2}, Queue: queue, Takes: time.Second, From: 10 * time.Minute, To: 90 * time.Minute,
 		}.Play()
 		assert.Empty(t, report.Faults, queue)
 		assert.Greater(t, report.Share, 0.8, queue)
@@ -113,7 +113,7 @@ func TestConcurrencyRecoversAfterLatencyRisesByAQuarterOfTheTimeout(t *testing.T
 	for _, trouble := range []Trouble{"", DeadInstance} {
 		for _, takes := range []time.Duration{8600 * ms, 12 * time.Second} {
 			report := Plan{
-				Load: Load{Forwarders: 1}, Instances: []int{100}, Takes: takes, ProxyTimeout: Timeout, ProxyStatus: 504,
+				Forwarders: 1, Instances: []int{100}, Takes: takes, ProxyTimeout: Timeout, ProxyStatus: 504,
 				Event: SlowsDown, At: 10 * time.Second, Factor: 20, Trouble: trouble, Refusal: Response{Status: 503}, RefusalTakes: 50 * ms,
 				From: 5 * time.Minute, To: 8 * time.Minute,
 			}.Play()

@@ -147,7 +147,7 @@ func TestServiceRateLimitIsNotMistakenForRandomRefusals(t *testing.T) {
 // explain its successes. The forwarder must still recognize that the refusals are random.
 func TestRandomRefusalsOfASlowServiceAreNotMistakenForARateLimit(t *testing.T) {
 	p := Plan{
-		Load: Load{Forwarders: 1}, Instances: []int{2}, Queue: Apache, Takes: 2200 * ms,
+		Forwarders: 1, Instances: []int{2}, Queue: Apache, Takes: 2200 * ms,
 		Trouble: ByChance, Share: 0.84, Stage: InWorker, Refusal: Response{Status: 429}, From: 10 * time.Minute, To: 30 * time.Minute,
 	}
 	assert.Empty(t, p.Play().Faults)

@@ -62,7 +62,7 @@ func TestFailedMessageIsSuspectedOnlyIfTheServiceCrashesSoonAfter(t *testing.T) 
 }
 
 func TestCrashSuspectThatKeepsFailingWithoutCrashIsCleared(t *testing.T) {
-	travels, h := NewTravels(), History{journey: journey{travelled: true}}
+	travels, h := NewTravels(), History{travelled: true}
 	fails := func(upSince, now time.Duration) bool {
 		h = travels.End(Origin{}, false, Result{Outcome: Failed}, Verdict{History: h}, Reach{Since: upSince}, now).History
 		return h.IsSuspect()
@@ -78,7 +78,7 @@ func TestCrashSuspectThatKeepsFailingWithoutCrashIsCleared(t *testing.T) {
 func TestOnlyOneMessageIsBlamedForCrashesUntilServiceRespondsAgain(t *testing.T) {
 	c := New(defaults)
 	crashes := func() (deadLetter bool) {
-		h := History{journey: journey{travelled: true}}
+		h := History{travelled: true}
 		for range 50 {
 			if send(c, &h, Broken, 0).Action == DeadLetter {
 				return true
@@ -88,7 +88,7 @@ func TestOnlyOneMessageIsBlamedForCrashesUntilServiceRespondsAgain(t *testing.T)
 	}
 	assert.False(t, crashes(), "no message should be blamed if the service has never worked")
 	send(c, new(History), Accepted, 0)
-	suspect := History{journey: journey{travelled: true}}
+	suspect := History{travelled: true}
 	for range 50 {
 		send(c, new(History), Broken, 0)
 		assert.Equal(t, KeyWaits, send(c, &suspect, Broken, 0).Action, "the suspect should not be blamed while other messages break connections too")

@@ -20,7 +20,7 @@ func (d dice) duration(least, most time.Duration) time.Duration {
 	return time.Duration(d.size(float64(least), float64(most))).Round(least / 10)
 }
 
-func pick[T any](d dice, choices ...T) T { return choices[d.IntN(len(choices))] }
+func (d dice) pick[T any](choices ...T) T { return choices[d.IntN(len(choices))] }
 
 // Draw returns the random plan for a seed. A service that can take more than mostPerSecond gets that
 // many messages instead of a backlog, which bounds the cost of running the plan.
@@ -40,22 +40,22 @@ func Draw(seed uint64, mostPerSecond float64) Plan {
 }
 
 func (p *Plan) drawService(d dice) {
-	p.Load = Load{Forwarders: d.count(1, 8), Apart: pick(d, 0, 5*time.Second), Keys: pick(d, 0, 840*d.count(1, 10))}
-	instances := pick(d, 1, 1, 1, 1, 2, 3, 4)
+	p.Load = Load{Forwarders: d.count(1, 8), Apart: d.pick(0, 5*time.Second), Keys: d.pick(0, 840*d.count(1, 10))}
+	instances := d.pick(1, 1, 1, 1, 2, 3, 4)
 	p.Instances = slices.Repeat([]int{max(d.count(1, 512)/instances, 1)}, instances)
 	if instances > 1 && d.chance(0.15) {
 		p.Instances[0] = max(p.Instances[0]/d.count(2, 10), 1)
 	}
-	p.Takes = d.duration(pick(d, time.Millisecond, 200*time.Millisecond), 20*time.Second) // slow ones are harder
-	p.Spread = pick(d, Even, Even, Even, Varied, TenthSlow, HalfSlow)
-	p.Queue, p.Drops = pick(d, Fair, Fair, Fair, Fair, NewestFirst, RandomOrder, Puma, Apache), d.chance(0.3)
+	p.Takes = d.duration(d.pick(time.Millisecond, 200*time.Millisecond), 20*time.Second) // slow ones are harder
+	p.Spread = d.pick(Even, Even, Even, Varied, TenthSlow, HalfSlow)
+	p.Queue, p.Drops = d.pick(Fair, Fair, Fair, Fair, NewestFirst, RandomOrder, Puma, Apache), d.chance(0.3)
 	if !p.Queue.bindsWorkers() && d.chance(0.5) {
-		p.ProxyTimeout, p.ProxyStatus = max(pick(d, 15*time.Second, d.duration(3*time.Second, time.Minute)), p.Takes*3/2), pick(d, 504, 504, 503)
+		p.ProxyTimeout, p.ProxyStatus = max(d.pick(15*time.Second, d.duration(3*time.Second, time.Minute)), p.Takes*3/2), d.pick(504, 504, 503)
 	}
 }
 
 func (p *Plan) drawEvent(d dice) {
-	p.Event = pick(d, "", Stalls, Stalls, SlowsDown, SpeedsUp, Restarts, Shrinks, RefusesAll)
+	p.Event = d.pick("", Stalls, Stalls, SlowsDown, SpeedsUp, Restarts, Shrinks, RefusesAll)
 	if len(p.Instances) > 1 && d.chance(0.25) {
 		p.Event = Grows
 	}
@@ -66,7 +66,7 @@ func (p *Plan) drawEvent(d dice) {
 		p.Lasts = d.duration(5*time.Second, 10*time.Minute)
 	case RefusesAll:
 		p.Lasts = d.duration(10*time.Second, 10*time.Minute)
-		p.Outage = pick(d, drawRefusal(d), Response{Status: pick(d, 401, 500, 502)})
+		p.Outage = d.pick(drawRefusal(d), Response{Status: d.pick(401, 500, 502)})
 	default:
 		p.Factor = d.count(2, 100)
 	}
@@ -74,12 +74,12 @@ func (p *Plan) drawEvent(d dice) {
 }
 
 func drawRefusal(d dice) Response {
-	return pick(d, Response{Status: 429}, Response{Status: 503}, Response{Status: 429, RetryAfter: time.Duration(d.count(1, 60)) * time.Second})
+	return d.pick(Response{Status: 429}, Response{Status: 503}, Response{Status: 429, RetryAfter: time.Duration(d.count(1, 60)) * time.Second})
 }
 
 func (p *Plan) drawTrouble(d dice, mostPerSecond float64) {
 	if d.chance(0.6) {
-		p.Trouble = pick(d, BucketLimit, WindowLimit, ByChance, DeadInstance, RefusedKeys, BusyTenant, RefusedRun, HangingKeys, HangingRun, HangsByChance)
+		p.Trouble = d.pick(BucketLimit, WindowLimit, ByChance, DeadInstance, RefusedKeys, BusyTenant, RefusedRun, HangingKeys, HangingRun, HangsByChance)
 		p.Refusal = drawRefusal(d)
 		if p.Queue.bindsWorkers() || d.chance(0.3) {
 			p.Stage = InWorker
@@ -95,9 +95,9 @@ func (p *Plan) drawTrouble(d dice, mostPerSecond float64) {
 			p.Keys = 0
 		}
 	case ByChance:
-		p.Share, p.Stage = 0.95*d.Float64(), pick(d, p.Stage, p.Stage, AfterWork)
+		p.Share, p.Stage = 0.95*d.Float64(), d.pick(p.Stage, p.Stage, AfterWork)
 	case DeadInstance:
-		p.Refusal = Response{Status: pick(d, 503, 503, 502)}
+		p.Refusal = Response{Status: d.pick(503, 503, 502)}
 	case RefusedKeys, BusyTenant:
 		p.Share = 0.95 * d.Float64()
 	case HangsByChance:

@@ -1,7 +1,9 @@
 package combine
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -9,12 +11,14 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/sirupsen/logrus"
 	"github.com/stretchr/testify/assert"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/sentinel"
 	"github.com/kafka-marshal/marshal/internal/testenv/memnet"
 	"github.com/kafka-marshal/marshal/testutil"
 )
@@ -78,8 +82,9 @@ type loopWorker struct {
 
 // loopRecord is what the workers of a plan share with its script.
 type loopRecord struct {
-	down atomic.Bool // the store
-	hung sync.Map    // the client IDs that have received the bad message
+	down      atomic.Bool // the store
+	hung      sync.Map    // the client IDs that have received the bad message
+	afterHook atomic.Bool // a loop has tried to commit a message that a drain had left to OnRevoked
 }
 
 // commit checks that a message whose context has ended cannot be committed. The application may have
@@ -88,6 +93,9 @@ func (w loopWorker) commit(msg *marshal.Message) {
 	ended := msg.Context().Err() != nil
 	if err := msg.Commit(); ended {
 		assert.Error(w.t, err, "offset %d of t/%d was committed after its context had ended", msg.Offset, msg.Partition)
+		if w.Revoking > 0 && errors.Is(context.Cause(msg.Context()), sentinel.ErrDrainTimeout) {
+			w.afterHook.Store(true)
+		}
 	} else if err != nil {
 		assert.Error(w.t, msg.Context().Err(), "a commit has failed, but its context goes on: %v", err)
 	}
@@ -242,4 +250,17 @@ func endClaimsOfLoops(t *testing.T, seed uint64) {
 	for _, c := range workers {
 		c.Terminate(true)
 	}
+
+	// Few seeds end a message under a hook, so a last worker drains while it holds the bad one.
+	p.Revoking, p.StallTimeout = cmp.Or(p.Revoking, 100*ms), 0
+	last := loopWorker{p, t, ctx, "last", new(loopRecord)}
+	c := last.start(broker, &running)
+	for end := time.Now().Add(5 * time.Minute); time.Now().Before(end); time.Sleep(100 * ms) {
+		if _, holds := last.hung.Load(last.client); holds {
+			break
+		}
+	}
+	c.Terminate(true)
+	synctest.Wait()
+	assert.True(t, last.afterHook.Load(), "no message ended under a hook")
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -28,6 +29,8 @@ type sinkFleet struct {
 	cutOff sync.Map    // the client IDs that cannot reach the store
 	down   atomic.Bool // none can
 	blocks bool        // a flush waits for the store even after its messages' contexts have ended
+
+	flushAt int // replaces the 20 messages
 }
 
 const sinkTimeout = 30 * time.Second
@@ -70,7 +73,7 @@ func (f *sinkFleet) sink(ctx context.Context, client string, messages <-chan *ma
 			if buffer = append(buffer, msg); len(buffer) == 1 {
 				due = time.After(200 * time.Millisecond)
 			}
-			if len(buffer) < 20 {
+			if len(buffer) < cmp.Or(f.flushAt, 20) {
 				continue
 			}
 		case <-due:
@@ -262,7 +265,10 @@ func TestTrialsAreRareIfOnlyOneWorkerCannotReachTheStore(t *testing.T) {
 		for _, quiet := range rounds.First(1, []bool{true, false}) { // idle partitions of the other worker must not look like an outage
 			simulateSubtest(t, fmt.Sprint(name, ", quiet ", quiet), func(t *testing.T) {
 				f := newSinkFleet(t, 4)
-				f.startSinks(marshal.ConsumerOptions{StallTimeout: 10 * time.Second}, 1, "a", "b")
+				// A worker withdraws only while its flush lasts and a message waits in its channel. So the flush holds up
+				// one partition, the other one supplies that message, and the drain outlasts the next check.
+				f.flushAt = 1
+				f.startSinks(marshal.ConsumerOptions{StallTimeout: 10 * time.Second, DrainTimeout: 3 * time.Second}, 1, "a", "b")
 				f.cutOff.Store("a", true)
 				for range 130 {
 					for _, k := range f.workers["a"].State().Keys {
@@ -272,8 +278,9 @@ func TestTrialsAreRareIfOnlyOneWorkerCannotReachTheStore(t *testing.T) {
 					}
 					time.Sleep(time.Second)
 				}
-				// It has none if it has given up every partition without withdrawing.
-				assert.LessOrEqual(t, f.workers["a"].logs.Count("info", "accepting partitions of t again"), 1, "trials")
+				logs := f.workers["a"].logs
+				assert.Equal(t, 1, logs.Count("info", "accepting partitions of t again"), "trials")
+				assert.Equal(t, 2, logs.Count("warning", "releasing its partitions of t"), "withdrawals, before and after the trial")
 			})
 		}
 	}

@@ -33,19 +33,14 @@ func TestLZ4LevelsCompressAsWellAsInOtherClients(t *testing.T) {
 	for i := range text {
 		text[i] = "ACGT"[random.IntN(4)]
 	}
-	for level, reference := range map[int]lz4.CompressionLevel{1: lz4.CCompatLevel2, 8: lz4.CCompatLevel8, 17: lz4.CCompatLevel12} {
-		var want bytes.Buffer
-		w := lz4.NewWriter(&want)
-		require.NoError(t, w.Apply(lz4.BlockSizeOption(lz4.Block64Kb), lz4.CompressionLevelOption(reference)))
-		_, err := w.Write(text)
-		require.NoError(t, err)
-		require.NoError(t, w.Close())
-
+	// The sizes are those of liblz4 1.10.0, from `lz4 -B4 -LEVEL <text | wc -c`. Level 1 must match its level 2, the
+	// lowest of high compression.
+	for level, want := range map[int]int{1: 9151, 3: 9424, 8: 7958, 17: 7704} {
 		e, err := codec{sarama.CompressionLZ4, level}.newEncoder(1 << 20)
 		require.NoError(t, err)
 		packed, err := e.appendPacked(nil, text)
 		require.NoError(t, err)
-		assert.LessOrEqual(t, len(packed), want.Len(), "level %d", level)
+		assert.LessOrEqual(t, len(packed), want, "level %d", level)
 		unpacked, err := io.ReadAll(lz4.NewReader(bytes.NewReader(packed)))
 		require.NoError(t, err)
 		assert.Equal(t, text, unpacked, "level %d", level)

@@ -84,6 +84,8 @@ type loopWorker struct {
 type loopRecord struct {
 	down      atomic.Bool // the store
 	hung      sync.Map    // the client IDs that have received the bad message
+	flushHung atomic.Bool // on a message that is "late"
+	retried   atomic.Bool // a flush has waited for the store
 	afterHook atomic.Bool // a loop has tried to commit a message that a drain had left to OnRevoked
 }
 
@@ -111,6 +113,7 @@ func (w loopWorker) add(b *loopBuffer, msg *marshal.Message) {
 		}
 	}
 	if len(b.messages) > 1 && slices.ContainsFunc(b.messages, func(m *marshal.Message) bool { return string(m.Value) == "late" }) {
+		w.flushHung.Store(true)
 		<-w.ctx.Done()
 	}
 	if len(b.messages) == 1 && w.down.Load() {
@@ -118,6 +121,7 @@ func (w loopWorker) add(b *loopBuffer, msg *marshal.Message) {
 	}
 	ended := func(m *marshal.Message) bool { return m.Context().Err() != nil }
 	for w.down.Load() && len(b.messages) > 0 && sleep(w.ctx, w.Retry) == nil {
+		w.retried.Store(true)
 		if !w.Blocks || !w.down.Load() {
 			b.messages = slices.DeleteFunc(b.messages, ended) // without a commit, which would show that the worker is alive
 		}

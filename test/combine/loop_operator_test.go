@@ -13,18 +13,28 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/kafka-marshal/marshal"
+	"github.com/kafka-marshal/marshal/internal/testenv/rounds"
 	"github.com/kafka-marshal/marshal/testutil"
 )
 
 func TestOperatorWhoFollowsWhySkipsNoGoodMessage(t *testing.T) {
-	for i := range seedsToRun() {
-		seed := *firstSeed + i
+	seeds := []uint64{seedWithBuffer, seedWithOutage, seedWithHungFlush}
+	if rounds.Full() || *seedCount > 0 || *firstSeed > 0 {
+		seeds = nil
+		for i := range seedsToRun() {
+			seeds = append(seeds, *firstSeed+i)
+		}
+	}
+	for _, seed := range seeds {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
 			bubble(t, func(t *testing.T) { playLoopPlan(t, seed) })
 		})
 	}
 }
+
+// These quick seeds have the three ways in which a good message becomes overdue.
+const seedWithBuffer, seedWithOutage, seedWithHungFlush = 8, 160, 168
 
 // operator runs each skip command that why offers.
 type operator struct {
@@ -108,6 +118,8 @@ func playLoopPlan(t *testing.T, seed uint64) {
 		hung = append(hung, client.(string))
 	}
 	assert.LessOrEqual(t, len(hung), 2, "%s has hung %v", bad, hung)
+	assert.True(t, seed != seedWithOutage || record.retried.Load(), "no flush waited for the store")
+	assert.True(t, seed != seedWithHungFlush || record.flushHung.Load(), "no flush hung")
 }
 
 // playOutage takes the store down under steady traffic, and checks that every worker then gets its share back.

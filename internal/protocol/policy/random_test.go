@@ -216,10 +216,17 @@ func requireWithinOne(t *testing.T, seed uint64, alive []lease.InstanceID, n map
 // The assignment is valid and its moves end, for any mix of subscriptions, maxima, greedy claims, whole
 // topics, pins, unfit marks and shared client IDs.
 func TestAssignmentConvergesWithAnyMixOfOptions(t *testing.T) {
-	again := 0
-	for seed := range rounds.Count(50, 5) {
+	again, unwanted, excess := 0, false, false
+	for seed := range uint64(50) {
+		if seed >= rounds.Count(50, 3) && seed != 12 && seed != 40 { // few other seeds have a forced move
+			continue
+		}
 		g := newRandomGroup(seed, true)
 		for range 4 {
+			p := Compute(g.World)
+			for _, m := range p.Moves() {
+				unwanted, excess = unwanted || m.To.IsZero(), excess || contains(p.Overflow(m.From), m.Key)
+			}
 			for _, n := range g.settleAtRandom(t, seed) {
 				if n > 1 {
 					again++
@@ -234,6 +241,8 @@ func TestAssignmentConvergesWithAnyMixOfOptions(t *testing.T) {
 		}
 	}
 	t.Logf("partitions moved more than once: %d", again)
+	require.True(t, unwanted, "no partition was released without a successor")
+	require.True(t, excess, "no member was above its maximum")
 }
 
 // When a member joins or leaves, at most its share of the partitions changes owner, apart from rounding.

@@ -109,10 +109,11 @@ func (l *lifetime) replay(g *ledger) {
 	if g.mayBePaused {
 		return
 	}
-	l.locked(func() { l.replaying = true })
+	var force bool // without it, a replay leaves out the dead letters that are older than the history
+	l.locked(func() { l.replaying, force = true, l.active.outlived || l.moved })
 	defer l.locked(func() { l.replaying = false })
 	l.removeDeadLetters("Replay", func(ctx context.Context, admin *marshal.Admin) (int, error) {
-		result, err := admin.Replay(ctx, "g", deadLetterFilterOf(g), marshal.ReplayOptions{})
+		result, err := admin.Replay(ctx, "g", deadLetterFilterOf(g), marshal.ReplayOptions{Force: force})
 		return result.Selected - result.Unfinished, err
 	})
 }

@@ -47,7 +47,7 @@ func (l *lifetime) allowHistoryLoss(s *site) {
 	if !s.forgotten {
 		l.history.Printf("%s may have no history of the group", s.name)
 	}
-	s.forgotten = true
+	s.forgotten, s.outlived = true, !s.lastRun.IsZero()
 	clear(s.waiting)
 	for _, g := range s.ledgers {
 		g.recorded, g.paused = false, false

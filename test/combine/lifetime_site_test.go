@@ -24,6 +24,7 @@ type site struct {
 
 	lastRun   time.Time
 	forgotten bool // the coordination topic may have no history of the group
+	outlived  bool // dead letters may be older than the group's history
 	crashed   bool // a worker has crashed, and the group has not caught up since
 	crashes   []time.Time
 	waiting   map[int64]bool // for each known dead letter's offset, whether it must be waiting

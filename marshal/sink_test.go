@@ -30,7 +30,8 @@ type sinkFleet struct {
 	down   atomic.Bool // none can
 	blocks bool        // a flush waits for the store even after its messages' contexts have ended
 
-	flushAt int // replaces the 20 messages
+	flushAt    int           // replaces the 20 messages
+	flushTakes time.Duration // if the store is reachable
 }
 
 const sinkTimeout = 30 * time.Second
@@ -92,6 +93,7 @@ func (f *sinkFleet) flush(ctx context.Context, client string, buffer []*marshal.
 			buffer = slices.DeleteFunc(buffer, func(m *marshal.Message) bool { return m.Context().Err() != nil })
 		}
 		if reachable || len(buffer) == 0 {
+			time.Sleep(f.flushTakes)
 			for _, m := range buffer {
 				_ = m.Commit() // this fails if the partition has just moved
 			}
@@ -262,12 +264,15 @@ func TestTrialsFindALoopThatPollsTheChannel(t *testing.T) {
 // Such a worker takes messages in each trial, and holds them for a whole StallTimeout.
 func TestTrialsAreRareIfOnlyOneWorkerCannotReachTheStore(t *testing.T) {
 	for name, values := range map[string][]string{"all need the store": good(2), "some are committed at once": {"irrelevant", "irrelevant", "good"}} {
-		for _, quiet := range rounds.First(1, []bool{true, false}) { // idle partitions of the other worker must not look like an outage
+		for _, quiet := range []bool{true, false} { // idle partitions of the other worker must not look like an outage
 			simulateSubtest(t, fmt.Sprint(name, ", quiet ", quiet), func(t *testing.T) {
 				f := newSinkFleet(t, 4)
 				// A worker withdraws only while its flush lasts and a message waits in its channel. So the flush holds up
 				// one partition, the other one supplies that message, and the drain outlasts the next check.
 				f.flushAt = 1
+				if !quiet {
+					f.flushTakes = time.Second // so that the other worker has lag, and only its commits rule out an outage
+				}
 				f.startSinks(marshal.ConsumerOptions{StallTimeout: 10 * time.Second, DrainTimeout: 3 * time.Second}, 1, "a", "b")
 				f.cutOff.Store("a", true)
 				for range 130 {

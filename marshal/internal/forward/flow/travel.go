@@ -24,6 +24,7 @@ type Partition struct {
 // Origin says where a message comes from.
 type Origin struct {
 	Partition
+	Offset    int64
 	Token     int64 // of the claim
 	Inherited bool  // the partition has come from a forwarder that had lost its service
 }
@@ -31,6 +32,17 @@ type Origin struct {
 // Travels finds the messages that may have crashed the service of an earlier owner, as well as this one.
 type Travels struct {
 	arrivals map[Partition]*arrival
+
+	// The messages whose connections have broken, with the token at that time. They identify a message whose
+	// partition comes back without being inherited, as from a forwarder that has died with its service. When recent
+	// is full, it replaces earlier.
+	recent, earlier map[position]int64
+	remembered      int
+}
+
+type position struct {
+	Partition
+	offset int64
 }
 
 // arrival describes the start of an inherited claim.
@@ -40,8 +52,10 @@ type arrival struct {
 	outlived bool          // a request has ended with a response or a timeout
 }
 
-// NewTravels returns the Travels of a forwarder that has inherited no partition yet.
-func NewTravels() *Travels { return &Travels{arrivals: map[Partition]*arrival{}} }
+// NewTravels returns the Travels of a forwarder with at most so many requests in flight.
+func NewTravels(concurrency int) *Travels {
+	return &Travels{arrivals: map[Partition]*arrival{}, recent: map[position]int64{}, remembered: 4 * concurrency}
+}
 
 // Start reports whether a request is among the first of an inherited partition. Pass the result to End.
 func (t *Travels) Start(o Origin, now time.Duration) (early bool) {
@@ -62,7 +76,7 @@ func (t *Travels) End(o Origin, early bool, r Result, v Verdict, reach Reach, no
 	switch {
 	case r.Outcome == Abandoned:
 	case r.Outcome == Broken:
-		h.travelled = h.travelled || early || now < h.blamedUntil
+		h.travelled = t.hasReturned(o) || h.travelled || early || now < h.blamedUntil
 	case r.foundNoService():
 		h.travelled = h.travelled || reach.Since < h.blamedUntil
 	default:
@@ -86,6 +100,20 @@ func (h *History) survived(outcome Outcome, earlyUntil time.Duration, reach Reac
 	} else if outcome == Failed && now > h.blamedUntil || !failed && h.breaks == 0 { // it does not crash the service
 		h.journey = journey{}
 	}
+}
+
+// hasReturned records a break, and reports whether the message had one under an earlier claim.
+func (t *Travels) hasReturned(o Origin) bool {
+	at := position{o.Partition, o.Offset}
+	token, known := t.recent[at]
+	if !known {
+		token, known = t.earlier[at]
+	}
+	if len(t.recent) >= t.remembered {
+		t.recent, t.earlier = map[position]int64{}, t.recent
+	}
+	t.recent[at] = o.Token
+	return known && token != o.Token
 }
 
 // journey is what Travels has found out about a message.

@@ -23,9 +23,10 @@ func travel(t *Travels, o Origin, h History, outcome Outcome, now time.Duration)
 }
 
 func TestMessagesAreSuspectedOfCrashesOnlySoonAfterAFailover(t *testing.T) {
-	travels := NewTravels()
+	travels, offset := NewTravels(256), int64(0)
 	breaks := func(inherited bool, token int64, now time.Duration) bool {
-		return travel(travels, Origin{Token: token, Inherited: inherited}, History{}, Broken, now).IsSuspect()
+		offset++
+		return travel(travels, Origin{Offset: offset, Token: token, Inherited: inherited}, History{}, Broken, now).IsSuspect()
 	}
 	assert.False(t, breaks(false, 1, 0))
 	assert.True(t, breaks(true, 2, 0))
@@ -37,8 +38,23 @@ func TestMessagesAreSuspectedOfCrashesOnlySoonAfterAFailover(t *testing.T) {
 	assert.False(t, breaks(true, 3, 2*time.Hour+firstPeriod))
 }
 
+// A forwarder that dies with its service cannot report that the service is down, so its partitions are not marked
+// as inherited. Without this rule, a message could crash two services in turn for ever.
+func TestMessageThatBreaksConnectionsUnderTwoClaimsIsACrashSuspect(t *testing.T) {
+	travels := NewTravels(2)
+	breaks := func(offset, token int64) bool {
+		return travel(travels, Origin{Offset: offset, Token: token}, History{}, Broken, 0).IsSuspect()
+	}
+	for offset := range int64(1000) {
+		assert.False(t, breaks(offset, 1))
+		assert.False(t, breaks(offset, 1))
+	}
+	assert.True(t, breaks(995, 2))
+	assert.LessOrEqual(t, len(travels.recent)+len(travels.earlier), 16)
+}
+
 func TestCrashSuspicionEndsWhenServiceSurvivesTheMessage(t *testing.T) {
-	travels, o := NewTravels(), Origin{Inherited: true}
+	travels, o := NewTravels(2), Origin{Inherited: true}
 	h := travel(travels, o, History{}, Failed, 0)
 	assert.False(t, h.IsSuspect())
 	h = travel(travels, o, h, Down, 0)
@@ -53,7 +69,7 @@ func TestFailedMessageIsSuspectedOnlyIfTheServiceCrashesSoonAfter(t *testing.T) 
 		takes, lastBlamed time.Duration
 	}{{Failed, second, 9 * second}, {Failed, 20 * second, 24 * second}, {TimedOut, timeout, 34 * second}} {
 		for _, crash := range []Outcome{Broken, Down} {
-			travels, o := NewTravels(), Origin{Inherited: true}
+			travels, o := NewTravels(2), Origin{Inherited: true}
 			h := travels.End(o, travels.Start(o, 0), Result{Outcome: c.outcome}, Verdict{}, Reach{}, c.takes).History
 			assert.True(t, travel(travels, o, h, crash, c.lastBlamed).IsSuspect(), "%+v", c)
 			assert.False(t, travel(travels, o, h, crash, c.lastBlamed+second).IsSuspect(), "%+v", c)
@@ -62,7 +78,7 @@ func TestFailedMessageIsSuspectedOnlyIfTheServiceCrashesSoonAfter(t *testing.T) 
 }
 
 func TestCrashSuspectThatKeepsFailingWithoutCrashIsCleared(t *testing.T) {
-	travels, h := NewTravels(), History{travelled: true}
+	travels, h := NewTravels(2), History{journey: journey{travelled: true}}
 	fails := func(upSince, now time.Duration) bool {
 		h = travels.End(Origin{}, false, Result{Outcome: Failed}, Verdict{History: h}, Reach{Since: upSince}, now).History
 		return h.IsSuspect()
@@ -78,7 +94,7 @@ func TestCrashSuspectThatKeepsFailingWithoutCrashIsCleared(t *testing.T) {
 func TestOnlyOneMessageIsBlamedForCrashesUntilServiceRespondsAgain(t *testing.T) {
 	c := New(defaults)
 	crashes := func() (deadLetter bool) {
-		h := History{travelled: true}
+		h := History{journey: journey{travelled: true}}
 		for range 50 {
 			if send(c, &h, Broken, 0).Action == DeadLetter {
 				return true
@@ -88,7 +104,7 @@ func TestOnlyOneMessageIsBlamedForCrashesUntilServiceRespondsAgain(t *testing.T)
 	}
 	assert.False(t, crashes(), "no message should be blamed if the service has never worked")
 	send(c, new(History), Accepted, 0)
-	suspect := History{travelled: true}
+	suspect := History{journey: journey{travelled: true}}
 	for range 50 {
 		send(c, new(History), Broken, 0)
 		assert.Equal(t, KeyWaits, send(c, &suspect, Broken, 0).Action, "the suspect should not be blamed while other messages break connections too")

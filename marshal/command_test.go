@@ -221,6 +221,13 @@ func TestVerifyNamesGroupsWhoseHistoryIsTruncated(t *testing.T) {
 	})
 }
 
+func TestVerifyPrintsNoControlCharactersOfAFinding(t *testing.T) {
+	var out bytes.Buffer
+	r := report{Found: []marshal.LogRecord{{Findings: []string{"client a\n\tb\x1b"}}}}
+	require.NoError(t, r.print(&tool{stdout: &out, output: new("table")}))
+	assert.Contains(t, out.String(), "client a\ufffd\ufffdb\ufffd\n")
+}
+
 func TestSeekMovesARunningGroup(t *testing.T) {
 	simulate(t, func(t *testing.T) {
 		f := newFleet(t)

@@ -143,7 +143,7 @@ func (r *report) print(t *tool) error {
 		for i := range r.Found {
 			f := &r.Found[i]
 			for _, finding := range f.Findings {
-				rows = append(rows, []string{fmt.Sprint(f.Shard), fmt.Sprint(f.Offset), f.Time.UTC().Format(time.RFC3339), printable(f.Group), f.Kind, finding})
+				rows = append(rows, []string{fmt.Sprint(f.Shard), fmt.Sprint(f.Offset), f.Time.UTC().Format(time.RFC3339), printable(f.Group), f.Kind, printable(finding)})
 			}
 		}
 		if err := printTable(t.stdout, rows); err != nil {

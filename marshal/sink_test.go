@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -30,14 +29,14 @@ type sinkFleet struct {
 	down   atomic.Bool // none can
 	blocks bool        // a flush waits for the store even after its messages' contexts have ended
 
-	flushAt    int           // replaces the 20 messages
+	flushAt    int           // the number of messages that starts a flush at once
 	flushTakes time.Duration // if the store is reachable
 }
 
 const sinkTimeout = 30 * time.Second
 
 func newSinkFleet(t *testing.T, partitions int32) *sinkFleet {
-	return &sinkFleet{loopFleet: newLoopFleet(t, testutil.WithTopic("t", partitions)), partitions: partitions, workers: map[string]loopWorker{}}
+	return &sinkFleet{loopFleet: newLoopFleet(t, testutil.WithTopic("t", partitions)), partitions: partitions, workers: map[string]loopWorker{}, flushAt: 20}
 }
 
 // startSinks starts a worker for each client ID, and waits until they have their shares.
@@ -74,7 +73,7 @@ func (f *sinkFleet) sink(ctx context.Context, client string, messages <-chan *ma
 			if buffer = append(buffer, msg); len(buffer) == 1 {
 				due = time.After(200 * time.Millisecond)
 			}
-			if len(buffer) < cmp.Or(f.flushAt, 20) {
+			if len(buffer) < f.flushAt {
 				continue
 			}
 		case <-due:

@@ -153,16 +153,12 @@ func (g *randomGroup) check(t *testing.T, seed uint64, p *Plan) {
 		} else {
 			require.True(t, m.Forced, "seed %d: %+v", seed, m)
 		}
-		require.True(t, !m.Forced || !p.Wants(m.From, m.Key) || contains(p.Overflow(m.From), m.Key), "seed %d: %+v", seed, m)
+		require.True(t, !m.Forced || !p.Wants(m.From, m.Key) || slices.Contains(p.Overflow(m.From), m.Key), "seed %d: %+v", seed, m)
 	}
 	for _, k := range p.Free() {
 		_, _, taken := g.Conflict(k)
 		require.False(t, taken, "seed %d: %v", seed, k)
 	}
-}
-
-func contains(keys []lease.Key, k lease.Key) bool {
-	return slices.Contains(keys, k)
 }
 
 // With a fixed set of members, any order of moves reaches balance and moves no partition twice. The
@@ -225,7 +221,7 @@ func TestAssignmentConvergesWithAnyMixOfOptions(t *testing.T) {
 		for range 4 {
 			p := Compute(g.World)
 			for _, m := range p.Moves() {
-				unwanted, excess = unwanted || m.To.IsZero(), excess || contains(p.Overflow(m.From), m.Key)
+				unwanted, excess = unwanted || m.To.IsZero(), excess || slices.Contains(p.Overflow(m.From), m.Key)
 			}
 			for _, n := range g.settleAtRandom(t, seed) {
 				if n > 1 {
